@@ -32,8 +32,8 @@
 //! broke its promise at the same time.
 //!
 //! A torn tail is overwritten with zeros, and the log skips the numbers of its entries. So if a disk that
-//! ignores flushes brings the tail back, its entries don't continue later ones. If the skip itself is lost, they
-//! follow a hole, and the streams that they changed are damaged or keep a state that they once had.
+//! ignores flushes brings the tail back, old and new entries don't form one sequence, and the affected streams are
+//! damaged. The exception is an old tail that reaches the end of its segment, if the next segment has been freed.
 //!
 //! A range that the disk can't read is a hole if valid entries follow. If the log may end there, opening
 //! fails with [`OpenError::Unreadable`].
@@ -48,8 +48,7 @@
 //!
 //! If only a table shows that a stream may have lost an entry, the stream gets its range and note from that
 //! table, and is damaged if it still needs a record from before the table. This can include an intact stream
-//! that was changed in a freed segment between the hole and the table. A hole in the last sync of its segment
-//! counts as reaching up to the next table, since an old torn tail looks the same.
+//! that was changed in a freed segment between the hole and the table.
 //!
 //! # Files
 //!

@@ -282,7 +282,7 @@ struct FoundLog {
     at: usize,
     position: u64,
     number: u64,
-    /// Number after the highest entry number in the torn tail. At most `number` if the tail has no valid header.
+    /// Number after the last entry that can be read in the torn tail. At most `number` if there is none.
     torn_number_end: u64,
     replay: Replay,
     /// End of the entries in each segment.
@@ -372,8 +372,8 @@ impl FoundLog {
         if position == 0 {
             log.push_table();
         }
-        log.skip_numbers(torn_number_end);
         log.write_mark()?;
+        log.skip_numbers(torn_number_end)?;
         Ok((log, Recovery { damage, torn, leftover_count }))
     }
 

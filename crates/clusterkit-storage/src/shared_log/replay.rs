@@ -35,8 +35,8 @@ pub(super) struct Replay {
     pub(super) trail: VecDeque<EntryPosition>,
     /// Numbers of the entries that were lost since the last table, except holes that are fully explained.
     pub(super) lost: Vec<Range<u64>>,
-    /// Number of the first entry of the latest hole.
-    pub(super) hole_number: Option<u64>,
+    /// Segment and entry number of the seal since the last table, if there is one.
+    pub(super) seal: Option<(SegmentId, u64)>,
 }
 
 /// Location of an entry.
@@ -55,12 +55,8 @@ impl Replay {
         self.remember_position(found);
         match header.kind {
             EntryKind::Free => self.kept.retain(|id| u64::from(id.0) != header.offset),
-            // The hole may have been a skip, and the entries since then an old torn tail. Then the segment that
-            // this seal names was not freed but cut off, and the entries up to the next table are lost.
-            EntryKind::Seal if self.hole_number >= Some(header.mark()) => {
-                self.lost.push(header.number + 1..u64::MAX);
-            }
-            EntryKind::Seal | EntryKind::Skip => {}
+            EntryKind::Seal => self.seal = Some((source.id, header.number)),
+            EntryKind::Skip => {}
             EntryKind::Table => self.table(source, found),
             _ => {
                 let position = u32::try_from(found.position).expect("limits keep positions in 32 bits");
@@ -76,7 +72,6 @@ impl Replay {
     /// Handles a gap before the end of the synced entries.
     pub(super) fn hole(&mut self, source: &ExpectedSegment, gap: &Gap) {
         self.holes.push((gap.at, gap.position));
-        self.hole_number = Some(gap.lost.start);
         if gap.position == 0 {
             self.segments_without_table.insert(source.id);
         }
@@ -101,6 +96,16 @@ impl Replay {
             self.unattributed_losses.push(found.header.number..found.header.number + 1);
             return;
         };
+        // A table always lists the segment before its own. If that is the sealed segment, no segments were freed
+        // in between, so missing numbers mean that the seal belongs to an old torn tail.
+        if let Some((sealed, number)) = self.seal.take()
+            && table.segments.iter().nth_back(1) == Some(&sealed)
+            && number + 1 < found.header.number
+        {
+            self.holes.push((found.at, found.position));
+            self.segments_with_hole.insert(sealed);
+            self.lost.push(number + 1..found.header.number);
+        }
         self.kept = table.segments.into_iter().collect();
         let listed: BTreeSet<StreamId> = table.rows.iter().map(|row| row.stream).collect();
         let gone: Vec<StreamId> =
@@ -114,7 +119,7 @@ impl Replay {
     fn row(&mut self, mut row: Row) {
         // Copy the note: otherwise it would keep the large read buffer in memory.
         row.note = row.note.map(|note| Bytes::copy_from_slice(&note));
-        // An entry after the last one of the row belongs to an old torn tail.
+        // An entry of the stream with a higher number than `row.last` belongs to an old torn tail.
         let last = self.index.last(row.stream);
         let hit = last > row.last || self.lost_between(last, row.last);
         let is_broken = self.index.stream(row.stream).is_some_and(|stream| stream.broken);

@@ -36,7 +36,7 @@ impl SharedLog {
         Ok(())
     }
 
-    fn write_durably(&mut self) -> Result<(), DiskError> {
+    pub(super) fn write_durably(&mut self) -> Result<(), DiskError> {
         self.flush()?;
         for file in self.unsynced.drain(..) {
             file.sync_data()?;

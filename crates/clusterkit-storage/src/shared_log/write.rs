@@ -112,13 +112,15 @@ impl SharedLog {
         self.stage(EntryKind::Table, StreamId(0), 0, &table);
     }
 
-    /// Skips the numbers of a torn tail, up to `number_end`. If the active segment has no room for the entry, the
-    /// tail was in later segments, which are never used again.
-    pub(super) fn skip_numbers(&mut self, number_end: u64) {
-        if self.number_next < number_end && self.has_room(0) {
-            self.stage(EntryKind::Skip, StreamId(0), number_end, &[]);
-            self.number_next = number_end;
+    /// Durably skips the numbers of a torn tail, up to `number_end`. Does nothing if the active segment has no room
+    /// for the entry.
+    pub(super) fn skip_numbers(&mut self, number_end: u64) -> Result<(), DiskError> {
+        if self.number_next >= number_end || !self.has_room(self.headroom(EntryKind::Skip)) {
+            return Ok(());
         }
+        self.stage(EntryKind::Skip, StreamId(0), number_end, &[]);
+        self.number_next = number_end;
+        self.write_durably()
     }
 
     pub(super) fn next_id(&mut self) -> SegmentId {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clusterkit_random::Random;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation};
-use clusterkit_storage::limits::PAGE_BYTES;
+use clusterkit_storage::limits::{PAGE_BYTES, SECTOR_BYTES};
 use clusterkit_storage::shared_log::{
     ChangeError, OpenError, Options, ReadError, Recovery, SharedLog, StreamId,
 };
@@ -553,6 +553,10 @@ fn a_torn_tail_does_not_come_back_after_a_start_was_killed_while_cutting_it() {
     }
 }
 
+fn overwrite(disk: &SimDisk, path: &Path, position: usize, bytes: &[u8]) {
+    disk.open(path, OpenMode::Write).unwrap().write_at(position as u64, bytes).unwrap();
+}
+
 /// Writes `torn` to a tail that is cut off, and `later` after that. Then the disk loses all writes to the first segment
 /// since the tail was torn. Returns the damaged streams.
 fn damaged_after_lost_cut(torn: fn(&mut SharedLog), later: fn(&mut SharedLog)) -> Vec<StreamId> {
@@ -575,7 +579,7 @@ fn damaged_after_lost_cut(torn: fn(&mut SharedLog), later: fn(&mut SharedLog)) -
     log.sync().unwrap();
     append(&mut log, 1, 1);
     log.close().unwrap();
-    disk.open(&segment, OpenMode::Write).unwrap().write_at(0, &with_torn_tail).unwrap();
+    overwrite(&disk, &segment, 0, &with_torn_tail);
     open(&disk).unwrap().1.damage.expect("synced entries are lost").streams
 }
 
@@ -595,6 +599,53 @@ fn the_seal_of_a_torn_tail_does_not_pass_for_one_before_freed_segments() {
         fill_segments(log, 2);
     };
     assert_eq!(damaged_after_lost_cut(append_and_seal, |log| append(log, 1, 1)), [StreamId(1), StreamId(9)]);
+}
+
+#[test]
+fn a_restart_does_not_reuse_the_numbers_of_a_torn_tail() {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    log.create(StreamId(1), 0).unwrap();
+    log.sync_with_mark().unwrap();
+    append(&mut log, 1, 2);
+    log.sync().unwrap();
+    disk.crash_clean();
+    let [(segment, first), (_, second)] = [0, 1].map(|offset| place(&disk, &payload(1, offset)));
+    disk.flip_bit(&segment, first, 0).unwrap();
+    let with_torn_tail = bytes(&disk, &segment);
+
+    drop(reopen(&disk));
+    let mut log = reopen(&disk);
+    log.append(StreamId(1), 0, &[payload(2, 0)]).unwrap();
+    log.sync().unwrap();
+    disk.crash_clean();
+    overwrite(&disk, &segment, second as usize, &with_torn_tail[second as usize..]);
+    assert_eq!(contents(&reopen(&disk))[&1].records, [] as [Bytes; 0]);
+}
+
+#[test]
+fn a_torn_tail_is_reported_if_it_comes_back_behind_a_table_that_was_written_again() {
+    let (disk, mark) = (SimDisk::new(), Path::new(DIR).join("mark"));
+    let mut log = reopen(&disk);
+    // The table of this many streams is longer than a sector.
+    (1..=20).for_each(|stream| log.create(StreamId(stream), 0).unwrap());
+    log.sync().unwrap();
+    let early_mark = bytes(&disk, &mark);
+    fill_segments(&mut log, 2);
+    append(&mut log, 1, 1);
+    fill_segments(&mut log, 3);
+    log.close().unwrap();
+    let (segment, _) = place(&disk, &payload(1, 0));
+    overwrite(&disk, &mark, 0, &early_mark);
+    overwrite(&disk, &segment, 0, &[0; SECTOR_BYTES]);
+    let with_torn_tail = bytes(&disk, &segment);
+
+    let mut log = reopen(&disk);
+    log.append(StreamId(1), 0, &[Bytes::from("later")]).unwrap();
+    fill_segments(&mut log, 3);
+    log.close().unwrap();
+    overwrite(&disk, &segment, SECTOR_BYTES, &with_torn_tail[SECTOR_BYTES..]);
+    assert_eq!(open(&disk).unwrap().1.damage.unwrap().streams, [StreamId(1), StreamId(9)]);
 }
 
 #[test]
@@ -774,8 +825,6 @@ fn check_hole_before_freed_segment(changes: [fn(&mut SharedLog); 3], damaged: &[
     [1, 2, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
     append(&mut log, 1, 1);
     append(&mut log, 2, 1);
-    // Proves that the entries after the hole are not those of an old torn tail.
-    log.sync().unwrap();
     for (count, change) in (1..).zip(changes) {
         fill_segments(&mut log, count);
         change(&mut log);

@@ -10,8 +10,12 @@ use crate::model::{Model, Step, Streams, contents, open, reopen, take};
 
 const SEED_COUNT: u64 = 400;
 
-/// Runs random steps, and returns the states after them. All records have the same size, so that new entries line up with those of a torn tail.
+/// Opens the log once or twice, runs random steps, and returns the states after them.
+/// All records have the same size, so that new entries line up with those of a torn tail.
 fn run(disk: &SimDisk, random: &mut Random, stream_count: u64, record_bytes: usize) -> Vec<Streams> {
+    if random.one_in(2) {
+        drop(open(disk));
+    }
     let (mut log, _) = open(disk).expect("a copy of this disk was opened");
     for status in log.streams().into_iter().filter(|status| status.damaged) {
         log.remove(status.stream).unwrap();
@@ -47,11 +51,9 @@ fn repeated_power_cuts_never_mix_two_histories_of_a_stream() {
         let mut history = Vec::new();
         for round in 0..8 {
             history.extend(run(&disk, random, stream_count, record_bytes));
-            let running = disk.fork();
-            // The next round starts from the last crash that left a usable log, or else from this one.
-            disk.crash_clean();
+            let mut usable = None;
             for _ in 0..8 {
-                let crashed = running.fork();
+                let crashed = disk.fork();
                 crashed.crash(random.next_u64());
                 let found = match open(&crashed.fork()) {
                     Ok((log, _)) => contents(&log),
@@ -62,8 +64,11 @@ fn repeated_power_cuts_never_mix_two_histories_of_a_stream() {
                     let is_known = history.iter().any(|streams| streams.get(id) == Some(stream));
                     assert!(is_known, "seed {seed}, round {round}: stream {id} never had this state");
                 }
-                (disk, opened_count) = (crashed, opened_count + 1);
+                usable = Some(crashed);
+                opened_count += 1;
             }
+            let Some(crashed) = usable else { break };
+            disk = crashed;
         }
     }
     assert!(opened_count > 10 * SEED_COUNT, "only {opened_count} logs could be opened");
