@@ -176,6 +176,6 @@ pub enum NotReplicated {
 
 fn timeout_reason(node: Option<&NodeId>, source: Option<&BoxError>) -> String {
     let Some(node) = node else { return "not all replicas accepted the write in time".to_owned() };
-    let cause = source.map(|source| format!(" ({})", reason_of(&**source))).unwrap_or_default();
+    let cause = source.map_or_default(|source| format!(" ({})", reason_of(&**source)));
     format!("node {node} did not accept the write in time{cause}")
 }
