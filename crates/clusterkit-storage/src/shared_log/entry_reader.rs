@@ -102,7 +102,7 @@ pub(super) struct LogEnd {
 pub(super) struct RemainingEntries {
     /// The highest synced mark.
     pub(super) mark: u64,
-    /// Number after the last entry.
+    /// Entry number that follows the last readable entry.
     pub(super) number_end: u64,
 }
 

@@ -282,7 +282,8 @@ struct FoundLog {
     at: usize,
     position: u64,
     number: u64,
-    /// Number after the last entry that can be read in the torn tail. At most `number` if there is none.
+    /// Entry number that follows the last readable entry of the torn tail. At most `number` if the log has no torn
+    /// tail, or the tail has no readable entry.
     torn_number_end: u64,
     replay: Replay,
     /// End of the entries in each segment.

@@ -593,7 +593,7 @@ fn a_replaced_record_of_a_torn_tail_is_reported_if_the_disk_loses_the_cut() {
 }
 
 #[test]
-fn the_seal_of_a_torn_tail_does_not_pass_for_one_before_freed_segments() {
+fn the_seal_of_a_torn_tail_is_not_taken_as_proof_of_freed_segments() {
     let append_and_seal = |log: &mut SharedLog| {
         log.append(StreamId(1), 1, &[Bytes::from("torn")]).unwrap();
         fill_segments(log, 2);
