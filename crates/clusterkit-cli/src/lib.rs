@@ -111,6 +111,7 @@ fn wait(command: Pin<Box<dyn Future<Output = Result> + '_>>) -> Result {
     let outcome = runtime.block_on(command);
     // Tasks that are still running are no longer needed, or have exceeded their time limit.
     runtime.shutdown_background();
+    clusterkit_server::logging::flush();
     outcome
 }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use clusterkit_server::logging;
 use rustix::fs::statvfs;
 
 use super::stop::StopRequests;
@@ -48,6 +49,7 @@ pub(super) async fn restart_if_full(
     if has_token_from_input(config) {
         command.stdin(Stdio::null());
     }
+    logging::flush();
     // `exec` only returns if it has failed.
     Err(Failure::Spawn(command.args(std::env::args_os().skip(1)).exec()))
 }

@@ -90,7 +90,9 @@ fn start_logging(settings: &Layer) -> Result<LogFormat> {
         LogFormat::Json => logging::Output::Json,
     };
     let level = settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT);
-    logging::start(level, output).map_err(|reason| Failure::LogLevel { text: level.to_owned(), reason })?;
+    let filter = logging::Filter::parse(level)
+        .map_err(|reason| Failure::LogLevel { text: level.to_owned(), reason })?;
+    logging::start(filter, output).map_err(Failure::Runtime)?;
     Ok(format)
 }
 
@@ -109,7 +111,7 @@ async fn serve(config: &Config, prepared: NodeResources, stop_requests: &mut Sto
     let (app, background) = stores.run(&node);
     let data = stores.data();
     let started = StartedNode { config, node: &node, http_local: &http_local, format };
-    started.announce()?;
+    started.announce();
     let hurry = CancellationToken::new();
     // A node that cannot serve data anymore doesn't wait for load balancers.
     let clients = serve_clients(&started, app, listeners, hurry.run_until_cancelled(data.stopped()));
@@ -125,7 +127,8 @@ async fn serve(config: &Config, prepared: NodeResources, stop_requests: &mut Sto
     tokio::select! {
         outcome = async { tokio::try_join!(clients, life) } => {
             outcome?;
-            Ok(started.ended().await?)
+            started.ended().await;
+            Ok(())
         }
         failure = handle_stop_requests(stop_requests, &node, config, &hurry) => Err(failure),
         () = stop::ignore(hangups) => unreachable!("the future never completes"),
@@ -144,7 +147,7 @@ async fn until_ended(started: &StartedNode<'_>, begun: Instant) -> Result {
             outcome => {
                 outcome?;
                 started.node.protocol().wait_until_serving().await;
-                started.ready(begun.elapsed())?;
+                started.ready(begun.elapsed());
             }
         }
         started.node.stopped().await.map_err(Failure::NodeFailed)

@@ -38,13 +38,14 @@ pub(crate) async fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result 
     let node = &sidecar.attach(builder).launch().await?;
     let app = sidecar.run(node);
     let started = StartedNode { config: &config, node, http_local: &http_local, format };
-    started.announce()?;
+    started.announce();
     let hurry = CancellationToken::new();
     let clients = serve_clients(&started, app, listeners, hurry.cancelled());
     tokio::select! {
         outcome = async { tokio::try_join!(clients, until_ended(&started, begun)) } => {
             outcome?;
-            Ok(started.ended().await?)
+            started.ended().await;
+            Ok(())
         }
         () = sidecar.detached() => Err(Failure::ProgramEnded),
         failure = handle_stop_requests(&mut stop_requests, node, &config, &hurry) => Err(failure),

@@ -1,13 +1,12 @@
 //! Messages about the start and the end of a node, as text or as JSON log lines.
 
-use std::io;
 use std::time::Duration;
 
 use clusterkit::{ClusterKit, StartError};
 use clusterkit_api::text::counted;
+use clusterkit_server::logging;
 
 use crate::config::{Cluster, Config, LogFormat};
-use crate::terminal;
 
 /// The data for the messages.
 #[derive(Debug, Clone)]
@@ -20,9 +19,9 @@ pub(super) struct StartedNode<'a> {
 
 impl StartedNode<'_> {
     /// Prints the settings of the node, before it joins its cluster.
-    pub(super) fn announce(&self) -> io::Result<()> {
+    pub(super) fn announce(&self) {
         if self.format == LogFormat::Text {
-            return terminal::print(&self.block());
+            return logging::print(&self.block());
         }
         tracing::info!(
             version = env!("CARGO_PKG_VERSION"),
@@ -38,11 +37,10 @@ impl StartedNode<'_> {
             security = security_text(self.config),
             "starting"
         );
-        Ok(())
     }
 
     /// Reports that the node is ready.
-    pub(super) fn ready(&self, took: Duration) -> io::Result<()> {
+    pub(super) fn ready(&self, took: Duration) {
         let topology = self.node.topology();
         let cluster = topology.cluster.as_ref();
         let (cluster, name) =
@@ -52,21 +50,20 @@ impl StartedNode<'_> {
         let (milliseconds, nodes) = (took.as_millis(), others + 1);
         if self.format == LogFormat::Json {
             tracing::info!(%cluster, cluster_name = name, nodes, "ready in {milliseconds} ms");
-            return Ok(());
+            return;
         }
         let alive = counted(nodes, "node");
-        terminal::print(&format!("ready in {milliseconds} ms: cluster {cluster} ({name:?}), {alive} alive"))
+        logging::print(&format!("ready in {milliseconds} ms: cluster {cluster} ({name:?}), {alive} alive"));
     }
 
     /// Reports why the node has ended: it was stopped, or it was drained and has left the cluster. In the
     /// second case, the JSON log already has a message.
-    pub(super) async fn ended(&self) -> io::Result<()> {
+    pub(super) async fn ended(&self) {
         match (self.node.ready().await, self.format) {
-            (Err(StartError::Left), LogFormat::Text) => terminal::print("this node has left the cluster")?,
+            (Err(StartError::Left), LogFormat::Text) => logging::print("this node has left the cluster"),
             (Err(StartError::Left), LogFormat::Json) => {}
             _ => tracing::info!("stopped"),
         }
-        Ok(())
     }
 
     fn block(&self) -> String {

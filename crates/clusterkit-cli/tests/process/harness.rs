@@ -1,7 +1,10 @@
 //! Starts, stops and queries the processes under test. No process outlives its test.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -149,9 +152,19 @@ pub(crate) struct Running {
 
 impl Running {
     /// Starts a process. Its output is written to files named after `name`.
-    pub(crate) fn start(mut command: Command, dir: &Path, name: &str) -> Self {
+    pub(crate) fn start(command: Command, dir: &Path, name: &str) -> Self {
+        Self::start_with(command, dir, name, |_| {})
+    }
+
+    /// Like [`start`](Self::start), but `redirect` can replace the files.
+    pub(crate) fn start_with(
+        mut command: Command,
+        dir: &Path,
+        name: &str,
+        redirect: impl FnOnce(&mut Command),
+    ) -> Self {
         let (out, err) = (dir.join(format!("{name}.out")), dir.join(format!("{name}.err")));
-        command.stdout(File::create(&out).expect("made")).stderr(File::create(&err).expect("made"));
+        redirect(command.stdout(File::create(&out).expect("made")).stderr(File::create(&err).expect("made")));
         Self { child: command.spawn().expect("started"), out, err }
     }
 
@@ -274,6 +287,16 @@ impl NodePlan {
         assert!(status.stderr.is_empty(), "{status:?}");
         status.json()
     }
+}
+
+/// Returns the reading and the writing end of a full socket. Writes block until somebody reads, as with a log collector that hangs.
+pub(crate) fn full_socket() -> (UnixStream, OwnedFd) {
+    let (reader, mut writer) = UnixStream::pair().expect("a pair of sockets");
+    writer.set_nonblocking(true).expect("set");
+    while writer.write(&[b'\n'; 1024]).is_ok() {}
+    writer.set_nonblocking(false).expect("set");
+    reader.set_read_timeout(Some(DEADLINE)).expect("set");
+    (reader, writer.into())
 }
 
 /// Starts a command whose standard output is a pipe without a reader.

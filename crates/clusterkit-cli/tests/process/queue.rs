@@ -23,7 +23,7 @@ use tonic::client::GrpcService as _;
 use tonic::codegen::http;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{DEADLINE, NodePlan, clusterkit, eventually, finish, plans};
+use crate::harness::{DEADLINE, NodePlan, Running, clusterkit, eventually, finish, full_socket, plans};
 use crate::http::{Reply, ask, serves, single};
 
 const JSON: &str = "content-type: application/json";
@@ -323,7 +323,7 @@ fn a_worker_runs_a_command_for_each_job_and_repeats_failed_ones() {
     // The second job fails at its first attempt.
     let script = "read n; [ $n != 2 ] || [ $CK_JOB_TRIES != 1 ] || { echo no >&2; exit 3; }; echo did $n";
     let args = ["queue", "worker", "work", "--exec", script, "--url", &plan.http];
-    let mut worker = crate::harness::Running::start(clusterkit(&args), home.path(), "worker");
+    let mut worker = Running::start(clusterkit(&args), home.path(), "worker");
     for number in [1, 2, 3] {
         worker.wait_for(&format!("did {number}"));
     }
@@ -356,6 +356,26 @@ fn a_worker_kills_a_command_that_has_lost_its_lease_while_standard_error_blocks(
     let warning = first_line(worker.stderr.take());
     worker.kill().and_then(|()| worker.wait()).expect("ended");
     assert!(warning.contains("lost a lease"), "{}", warning.trim_start_matches(['"', 'x']));
+}
+
+#[test]
+fn a_worker_continues_after_a_warning_that_nobody_reads() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let enqueue =
+        |number: u32| fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({ "payload": number }));
+    let script = r#"job=$(cat); echo "started $job"; [ "$job" = 2 ] || exec sleep 600"#;
+    let command =
+        clusterkit(&["queue", "worker", "q", "--visibility", "6s", "--exec", script, "--url", &plan.http]);
+    let (_unread, writer) = full_socket();
+    let mut worker =
+        Running::start_with(command, home.path(), "worker", |command| _ = command.stderr(writer));
+    enqueue(1);
+    worker.wait_for("started 1");
+    // The worker warns of the lost lease.
+    assert_eq!(plan.ask(&["queue", "purge", "q", "--yes"]).code, Some(0));
+    enqueue(2);
+    worker.wait_for("started 2");
 }
 
 #[test]
@@ -715,7 +735,7 @@ fn the_command_of_a_worker_can_run_clusterkit() {
     let script =
         format!("'{}' kv put a b --url {}; echo exit $?", env!("CARGO_BIN_EXE_clusterkit"), plan.http);
     let args = ["queue", "worker", "q", "--exec", &script, "--url", &plan.http];
-    let mut worker = crate::harness::Running::start(clusterkit(&args), home.path(), "worker");
+    let mut worker = Running::start(clusterkit(&args), home.path(), "worker");
     worker.wait_for("exit ");
     assert!(worker.stdout().contains("exit 0"), "{}", worker.stderr());
 }

@@ -286,11 +286,11 @@ fn idle_clients_do_not_use_up_a_low_limit_of_open_files() {
     let mut limited = std::process::Command::new("/bin/sh");
     limited.env_clear().args(["-c", &format!("ulimit -n {FILES_MAX} && exec \"$@\""), "sh"]);
     limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
-    let node = crate::harness::Running::start(limited, home.path(), "node-1");
+    let mut node = crate::harness::Running::start(limited, home.path(), "node-1");
     plan.wait_until("healthy");
     let _idle: Vec<_> =
         (0..FILES_MAX).map(|_| std::net::TcpStream::connect(&plan.http).expect("a connection")).collect();
     assert_eq!(plan.ask(&["status"]).code, Some(0));
-    let log = node.stdout() + &node.stderr();
-    assert!(!log.contains("cannot accept") && log.contains("the limit of open files is low"), "{log}");
+    let log = node.wait_for("the limit of open files is low") + &node.stderr();
+    assert!(!log.contains("cannot accept"), "{log}");
 }

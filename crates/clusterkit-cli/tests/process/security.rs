@@ -97,7 +97,7 @@ fn a_node_warns_that_a_new_founding_token_does_not_replace_the_old_one() {
 
 #[test]
 fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
-    let cluster = SecureCluster::start(1);
+    let mut cluster = SecureCluster::start(1);
     let check = |name: &str, revoke: &[&str]| {
         let user = cluster.user(name, "*:default:write");
         let mut watch = cluster.send(0, &user, "GET /v1/kv/watch?key=k", &[], b"");
@@ -142,7 +142,7 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
         &json,
         br#"{"force":true}"#,
     );
-    let log = cluster.nodes[0].stdout();
+    let log = cluster.nodes[0].wait_for("remove node-9 by force");
     let audit: Vec<_> = log.lines().filter(|line| line.contains("clusterkit::audit")).collect();
     for parts in [
         ["user founder", "DELETE /v1/users/ann"],
@@ -330,12 +330,13 @@ fn node_and_client_report_an_expired_certificate() {
         &key,
     ];
     let plan = NodePlan::new(home.path(), "node-1", &options);
-    let node = plan.start();
+    let mut node = plan.start();
     serves(&plan);
     let url = format!("https://{}", plan.http.replace("127.0.0.1", "localhost"));
     let status = crate::harness::run(&["status", "--url", &url, "--ca", &certificate]);
     assert!(status.stderr.contains("renew the node's certificate"), "{status:?}");
-    assert_eq!(node.stdout().matches("certificate has expired").count(), 1, "{}", node.stdout());
+    let log = node.wait_for("certificate has expired");
+    assert_eq!(log.matches("certificate has expired").count(), 1, "{log}");
 }
 
 #[test]

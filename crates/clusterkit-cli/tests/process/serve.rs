@@ -1,5 +1,6 @@
 //! A single node: start, settings, health and stop.
 
+use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
@@ -7,13 +8,33 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::harness::{
-    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, free_addr, plans, run, signal,
+    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, free_addr, full_socket, plans, run, signal,
 };
 
 fn get(addr: &str, path: &str) -> Option<(u16, String)> {
     let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
     let mut answer = agent.get(format!("http://{addr}{path}")).call().ok()?;
     Some((answer.status().as_u16(), answer.body_mut().read_to_string().ok()?))
+}
+
+#[test]
+fn a_node_serves_and_stops_while_nobody_reads_its_log() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--partitions", "1", "--log-format", "text"]);
+    let start = || {
+        let (reader, writer) = full_socket();
+        let node =
+            Running::start_with(plan.command(), home.path(), "node-1", |command| _ = command.stdout(writer));
+        plan.wait_until("healthy");
+        assert_eq!(plan.ask(&["kv", "put", "key", "value"]).code, Some(0));
+        (node, reader)
+    };
+    let (mut node, _unread) = start();
+    assert_eq!(node.terminate().code(), Some(0));
+
+    let (_node, reader) = start();
+    let mut lines = BufReader::new(reader).lines().map(|line| line.expect("the log continues"));
+    assert!(lines.any(|line| line.starts_with("ready in ")), "a late reader gets the lines");
 }
 
 #[test]

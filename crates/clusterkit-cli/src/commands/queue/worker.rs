@@ -16,7 +16,7 @@ use crate::failure::{self, Failure};
 use crate::terminal::Signals;
 
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
-    clusterkit_server::logging::start_warnings();
+    clusterkit_server::logging::start_warnings().map_err(Failure::Runtime)?;
     let stops = [SignalKind::interrupt(), SignalKind::terminate()];
     let mut signals = Signals::listen(stops).map_err(Failure::Runtime)?;
     let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;

@@ -1,12 +1,26 @@
 //! Sets up the log of a node. It goes to standard output, so that standard error has only the line with the
 //! error that ended the process.
+//!
+//! A separate thread writes the log, so logging never waits for the reader. If the reader is too slow, lines are dropped and
+//! counted. Call [`flush`] before the process ends.
 
-use std::io;
+mod queue;
+
+use std::io::{self, Write};
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{fmt, registry};
+
+use self::queue::LogQueue;
+
+/// Maximum time that [`flush`] waits for the reader of the log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+static QUEUE: LazyLock<LogQueue> = LazyLock::new(LogQueue::default);
 
 /// How log lines are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,15 +34,28 @@ pub enum Output {
     Json,
 }
 
-/// The log level can't be parsed. Logging was not started.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct InvalidLevel(String);
+/// Selects the lines of the log.
+#[derive(Debug)]
+pub struct Filter(Targets);
 
-/// Starts logging. `level` is a list of levels and of `module=level`, separated by commas.
-pub fn start(level: &str, output: Output) -> Result<(), InvalidLevel> {
-    let filtered = registry().with(filter(level)?);
-    let lines = fmt::layer().with_writer(io::stdout).log_internal_errors(true);
+impl Filter {
+    /// Parses a list of levels and of `module=level`, separated by commas.
+    pub fn parse(level: &str) -> Result<Self, InvalidLevel> {
+        let directives: Option<Vec<String>> = level.split(',').map(str::trim).map(directive).collect();
+        directives.and_then(|directives| directives.join(",").parse().ok()).map(Self).ok_or(InvalidLevel)
+    }
+}
+
+/// The log level can't be parsed.
+#[derive(Debug, thiserror::Error)]
+#[error("use error, warn, info, debug, trace, off or module=level")]
+#[non_exhaustive]
+pub struct InvalidLevel;
+
+/// Starts logging. Fails if the thread that writes the log can't be started.
+pub fn start(Filter(targets): Filter, output: Output) -> io::Result<()> {
+    let filtered = registry().with(targets);
+    let lines = fmt::layer().with_writer(|| &*QUEUE);
     match output {
         Output::Text { has_colours } => filtered.with(lines.with_ansi(has_colours)).init(),
         Output::Json => {
@@ -37,19 +64,44 @@ pub fn start(level: &str, output: Output) -> Result<(), InvalidLevel> {
                 .init();
         }
     }
-    Ok(())
+    spawn_writer(io::stdout())
 }
 
-/// Starts to log warnings as text to standard error, for commands whose standard output has other content.
-pub fn start_warnings() {
-    registry().with(LevelFilter::WARN).with(fmt::layer().with_writer(io::stderr).with_ansi(false)).init();
+/// Like [`start`], but logs only warnings, as text to standard error. For commands whose standard output has other content.
+pub fn start_warnings() -> io::Result<()> {
+    registry().with(LevelFilter::WARN).with(fmt::layer().with_writer(|| &*QUEUE).with_ansi(false)).init();
+    spawn_writer(io::stderr())
 }
 
-fn filter(level: &str) -> Result<Targets, InvalidLevel> {
-    let directives: Option<Vec<String>> = level.split(',').map(str::trim).map(directive).collect();
-    let unknown = || InvalidLevel("use error, warn, info, debug, trace, off or module=level".to_owned());
-    let directives = directives.ok_or_else(unknown)?.join(",");
-    directives.parse().ok().ok_or_else(unknown)
+/// Adds `text` and a line break to the log, whatever its level and format are.
+pub fn print(text: &str) {
+    QUEUE.push(format!("{}\n", text.trim_end_matches('\n')).as_bytes());
+}
+
+/// Waits until the log is written, at most 2 s. Returns at once if logging was not started.
+pub fn flush() {
+    QUEUE.wait_until_written(FLUSH_TIMEOUT);
+}
+
+fn spawn_writer(mut out: impl Write + Send + 'static) -> io::Result<()> {
+    let mut write = move |lines: &[u8], dropped_count| {
+        if dropped_count > 0 {
+            tracing::error!(
+                dropped_count,
+                "log lines were dropped; check the program or disk that receives the log"
+            );
+        }
+        if let Err(error) = out.write_all(lines).and_then(|()| out.flush()) {
+            drop(writeln!(
+                io::stderr(),
+                "cannot write the log: {error}; check the pipe or file that receives it"
+            ));
+        }
+    };
+    let run = move || loop {
+        QUEUE.write_next(&mut write);
+    };
+    std::thread::Builder::new().name("log".to_owned()).spawn(run).map(drop)
 }
 
 /// Converts one part of the log level to directives of the filter.
@@ -89,7 +141,7 @@ mod tests {
     #[test]
     fn the_level_of_a_module_overrides_the_general_level() {
         let check = |level: &str, module: &str, expect: bool| {
-            let filter = filter(level).expect("a valid level");
+            let Filter(filter) = Filter::parse(level).expect("a valid level");
             assert_eq!(filter.would_enable(module, &tracing::Level::INFO), expect, "{module} with {level}");
         };
         check("info", "clusterkit_data::engine", true);
@@ -101,7 +153,7 @@ mod tests {
 
     #[test]
     fn invalid_log_levels_are_refused() {
-        let check = |level: &str, expect: bool| assert_eq!(filter(level).is_ok(), expect, "{level}");
+        let check = |level: &str, expect: bool| assert_eq!(Filter::parse(level).is_ok(), expect, "{level}");
         check("info", true);
         check("WARN", true);
         check("off", true);
