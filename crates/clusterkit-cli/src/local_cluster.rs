@@ -13,7 +13,6 @@ use clusterkit_client::{Admin, Client, Error, Options};
 use futures_util::future::{join_all, select_all};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
-use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
 use crate::commands::status::is_current;
@@ -34,11 +33,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// The user of clients, if the cluster needs tokens.
 const USER: &str = "load";
 
-/// Runs `work` until it is done or Ctrl-C or SIGTERM arrives. Then `work` is dropped, which stops a cluster and
+/// Runs `work` until it is done or a stop signal arrives. Then `work` is dropped, which stops a cluster and
 /// deletes its directory.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut signals =
-        Signals::listen([SignalKind::interrupt(), SignalKind::terminate()]).map_err(Failure::Runtime)?;
+    let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
     tokio::select! {
         outcome = work => outcome,
         _ = signals.next() => Err(Failure::Interrupted),

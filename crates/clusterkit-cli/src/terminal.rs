@@ -59,11 +59,26 @@ impl Signals {
         kinds.into_iter().map(|kind| Ok((kind, signal(kind)?))).collect::<io::Result<_>>().map(Self)
     }
 
+    /// Listens for the signals that end a command with child processes: Ctrl-C, SIGTERM and SIGHUP. Under `nohup`, SIGHUP
+    /// stays ignored.
+    pub(crate) fn listen_for_stop() -> io::Result<Self> {
+        let hangup = Some(SignalKind::hangup()).filter(|kind| !is_ignored(*kind));
+        Self::listen([SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup))
+    }
+
     /// Waits for the next signal, and returns its kind.
     pub(crate) async fn next(&mut self) -> SignalKind {
         let next = self.0.iter_mut().map(|(kind, signal)| Box::pin(signal.recv().map(move |_| *kind)));
         select_all(next).await.0
     }
+}
+
+/// Returns true if this process ignores signals of this kind; see `proc_pid_status(5)`. Returns false on systems other than Linux.
+fn is_ignored(kind: SignalKind) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask =
+        status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)
 }
 
 /// Makes signals of these kinds end this process if it is process 1, as in a container. Linux discards the signals for which

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use clusterkit_api::cluster::Topology;
 use clusterkit_api::text::counted;
 use clusterkit_client::{Admin, Error};
-use tokio::signal::unix::SignalKind;
 
 use self::banner::FormedCluster;
 use self::child::ClusterOptions;
@@ -34,19 +33,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the cluster until Ctrl-C.
 pub(crate) async fn run(options: &Dev) -> Result {
-    let (mut signals, data) = (stop_signals()?, options.data.as_deref());
+    let (mut signals, data) =
+        (Signals::listen_for_stop().map_err(Failure::Runtime)?, options.data.as_deref());
     // The nodes are counted before the first attempt, since a failed attempt may leave directories behind.
     let count = ClusterDir::open(data)?.prepare(options.nodes)?;
     let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
     let Some(cluster) = start(data, FIRST_PUBLIC, &options, &mut signals).await? else { return Ok(()) };
     terminal::print(&banner::next_steps(&cluster.pids()))?;
     supervise(cluster, &mut signals).await
-}
-
-/// Starts to listen for the signals that end a test cluster.
-pub(crate) fn stop_signals() -> Result<Signals> {
-    Signals::listen([SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])
-        .map_err(Failure::Runtime)
 }
 
 /// Starts the nodes, waits until they have formed the cluster, and prints their addresses. Returns `None` if a signal has

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::harness::{Running, clusterkit, eventually, is_running, run, signal};
+use crate::harness::{Running, clusterkit, eventually, is_running, run, signal, with_sighup};
 
 const LAST_LINE: &str = "Ctrl-C stops";
 /// Value of `CK_CONFIG`, which `clusterkit dev` must ignore.
@@ -102,7 +102,7 @@ fn the_last_node_can_be_started_again() {
 fn an_interrupted_start_leaves_no_files() {
     let check = |args: &[&str], stop: Signal, code: i32, stderr: &str| {
         let home = tempfile::tempdir().expect("a directory");
-        let (temporary, mut command) = (home.path().join("tmp"), clusterkit(args));
+        let (temporary, mut command) = (home.path().join("tmp"), with_sighup(false, args));
         std::fs::create_dir(&temporary).expect("made");
         command.env("TMPDIR", &temporary);
         let mut parent = Running::start(command, home.path(), "parent");
@@ -114,6 +114,21 @@ fn an_interrupted_start_leaves_no_files() {
     };
     check(&["dev", "--nodes", "3"], Signal::INT, 0, "");
     check(&["demo", "--scenario", "kill-leader"], Signal::TERM, 130, "error: interrupted\n");
+    check(&["demo", "--scenario", "kill-leader"], Signal::HUP, 130, "error: interrupted\n");
+}
+
+#[test]
+fn sighup_does_not_stop_a_cluster_under_nohup() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut command = with_sighup(true, &["dev", "--nodes", "1"]);
+    command.env("TMPDIR", home.path());
+    let mut dev = Running::start(command, home.path(), "dev");
+    dev.wait_for("starting 1 node");
+    signal(dev.pid(), Signal::HUP);
+    let text = dev.wait_for(LAST_LINE);
+    let pid = text.lines().find_map(|line| line.split_once("  pid ")?.1.parse().ok()).expect("a node");
+    signal(pid, Signal::KILL);
+    dev.wait_for("to start it again");
 }
 
 #[test]

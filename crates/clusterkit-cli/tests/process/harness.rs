@@ -289,6 +289,20 @@ impl NodePlan {
     }
 }
 
+/// Like [`clusterkit`], but the command ignores SIGHUP as under `nohup`, or doesn't, whatever this process does.
+pub(crate) fn with_sighup(is_ignored: bool, args: &[&str]) -> Command {
+    let (inner, mut command) = (clusterkit(args), Command::new("env"));
+    command.arg(if is_ignored { "--ignore-signal=HUP" } else { "--default-signal=HUP" });
+    for (name, value) in inner.get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    command.arg(inner.get_program()).args(args).stdin(Stdio::null());
+    command
+}
+
 /// Returns the reading and the writing end of a full socket. Writes block until somebody reads, as with a log collector that hangs.
 pub(crate) fn full_socket() -> (UnixStream, OwnedFd) {
     let (reader, mut writer) = UnixStream::pair().expect("a pair of sockets");

@@ -15,6 +15,7 @@ use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
 use futures_util::future::{join_all, try_join_all};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tonic::Code;
@@ -23,7 +24,9 @@ use tonic::client::GrpcService as _;
 use tonic::codegen::http;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{DEADLINE, NodePlan, Running, clusterkit, eventually, finish, full_socket, plans};
+use crate::harness::{
+    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, full_socket, plans, signal, with_sighup,
+};
 use crate::http::{Reply, ask, serves, single};
 
 const JSON: &str = "content-type: application/json";
@@ -376,6 +379,22 @@ fn a_worker_continues_after_a_warning_that_nobody_reads() {
     assert_eq!(plan.ask(&["queue", "purge", "q", "--yes"]).code, Some(0));
     enqueue(2);
     worker.wait_for("started 2");
+}
+
+#[test]
+fn a_worker_finishes_its_jobs_after_sighup() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({ "payload": 1 }));
+    let fifo = home.path().join("fifo");
+    let script = format!("mkfifo '{0}'; echo started; cat '{0}'", fifo.display());
+    let command = with_sighup(false, &["queue", "worker", "q", "--exec", &script, "--url", &plan.http]);
+    let mut worker = Running::start(command, home.path(), "worker");
+    worker.wait_for("started");
+    signal(worker.pid(), Signal::HUP);
+    fs::write(fifo, "").expect("the command reads the other end");
+    assert_eq!(worker.wait().code(), Some(0), "{}", worker.stderr());
+    assert_eq!(fine(&plan.http, "GET", "/v1/queues/q", &Value::Null)["totals"]["acked"], 1);
 }
 
 #[test]

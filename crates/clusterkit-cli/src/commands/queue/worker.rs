@@ -7,7 +7,6 @@ use clusterkit_client::{Client, Job, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
-use tokio::signal::unix::SignalKind;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{KvRemote, Worker};
@@ -17,8 +16,7 @@ use crate::terminal::Signals;
 
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     clusterkit_server::logging::start_warnings().map_err(Failure::Runtime)?;
-    let stops = [SignalKind::interrupt(), SignalKind::terminate()];
-    let mut signals = Signals::listen(stops).map_err(Failure::Runtime)?;
+    let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
     let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;
     let client = Client::connect([url], credentials).await.map_err(Failure::Load)?;
     let queue = client.queue(options.queue.as_str())?;

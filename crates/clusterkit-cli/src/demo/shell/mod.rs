@@ -23,7 +23,7 @@ use crate::dev::layout::{ANY_PORT, FIRST_PUBLIC};
 use crate::dev::{self, NODES_DEFAULT, NODES_MAX};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, count_led};
-use crate::terminal::{self, print};
+use crate::terminal::{self, Signals, print};
 
 /// Number of partitions.
 const PARTITIONS: u32 = 64;
@@ -46,7 +46,7 @@ pub(super) async fn run(options: &cli::Demo) -> Result {
     if options.format.output() == Output::Json {
         return Err(Failure::InteractiveJson);
     }
-    let mut signals = dev::stop_signals()?;
+    let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
     let count = options.nodes.unwrap_or(NODES_DEFAULT);
     let cluster = ClusterOptions {
         count,
