@@ -87,9 +87,7 @@ fn recovered(record: &Partition, survivor: &NodeId) -> (Partition, RecoveredData
     partition.intact.clear();
     partition.replica_move = None;
     partition.overrun = None;
-    if record.epoch > Epoch(0) || kept != RecoveredData::Complete {
-        partition.epoch = Epoch(record.epoch.0 + GENERATION_GAP);
-    }
+    partition.epoch = Epoch(record.epoch.0 + GENERATION_GAP);
     if kept != RecoveredData::Complete {
         // Directly before the epoch of the next leader; no node leads in this epoch.
         partition.unclean = Some(partition.epoch);

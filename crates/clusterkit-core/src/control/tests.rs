@@ -701,6 +701,25 @@ fn recovery_does_not_reuse_the_uid_of_a_replica_that_the_survivor_forgot() {
     assert!(uids.min().unwrap() > uid_forgotten);
 }
 
+/// The survivor's Raft log may lack the first election of a partition, so the old cluster may have used the first epochs.
+#[test]
+fn recovery_skips_the_first_epochs_of_a_partition_that_had_no_leader_yet() {
+    let mut world = World { state: ControlState::default(), gone: BTreeSet::new(), settled: true };
+    let witness = Registration { holds_data: false, ..registration(1, 1) };
+    world.apply(&Command::form_cluster(cluster(1, 1), vec![witness]).unwrap()).unwrap();
+    world.join(2);
+    world.round();
+    assert!(world.record(0).holds(&node(2)) && world.record(0).epoch.0 == 0);
+    let (state, kept) = world.state.recover(&node(2), ClusterId(2)).unwrap();
+    assert_eq!(kept[&PartitionId(0)], RecoveredData::Complete);
+    world.state = state;
+    world.restart(2, 20);
+    world.report(2, Liveness::Alive);
+    world.settle();
+    assert_eq!((world.led_by(2), world.record(0).loss), (1, DataLoss::None));
+    assert!(world.record(0).epoch.0 > 1_000);
+}
+
 /// Two nodes die for good and one is drained, while all of them hold replicas.
 #[test]
 fn a_move_ends_even_if_other_replicas_are_lost_meanwhile() {
