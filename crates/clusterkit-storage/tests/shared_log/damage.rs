@@ -649,6 +649,37 @@ fn a_torn_tail_is_reported_if_it_comes_back_behind_a_table_that_was_written_agai
 }
 
 #[test]
+fn a_flipped_bit_in_a_skip_affects_no_stream() {
+    for later_count in [0, 1] {
+        let disk = SimDisk::new();
+        let mut log = reopen(&disk);
+        log.create(StreamId(1), 0).unwrap();
+        append(&mut log, 1, 1);
+        log.sync_with_mark().unwrap();
+        append(&mut log, 1, 3);
+        log.sync().unwrap();
+        disk.crash_clean();
+        // The skip takes the place of the first torn entry.
+        let (segment, skip) = place(&disk, &payload(1, 1));
+        disk.flip_bit(&segment, skip, 0).unwrap();
+        let mut log = reopen(&disk);
+        append(&mut log, 1, later_count);
+        let expected = contents(&log);
+        log.close().unwrap();
+
+        for bit in 0..HEADER * 8 {
+            let (disk, context) = (disk.fork(), format!("{later_count} later records, bit {bit}"));
+            disk.flip_bit(&segment, skip + bit / 8, bit as u32).unwrap();
+            let (log, recovery) = open(&disk).unwrap_or_else(|error| panic!("{context}: {error:?}"));
+            let damage = recovery.damage.expect("damage is reported");
+            assert_eq!((damage.streams.len(), damage.places[0].position), (0, skip), "{context}");
+            assert_eq!(contents(&log), expected, "{context}");
+            check_heals(&disk, log, &context);
+        }
+    }
+}
+
+#[test]
 fn a_log_without_its_format_is_not_a_new_log() {
     let (disk, _) = closed();
     disk.remove(&Path::new(DIR).join("format")).unwrap();
