@@ -158,9 +158,11 @@ impl Pages {
         // The bytes are the same, so a torn write is harmless.
         file.write_at(header::slot_offset(state.synced), &slot)?;
         file.sync_data()?;
-        // The sectors of an unfinished sync may all lie beyond the length in the header.
-        let has_unfinished_sync =
-            state.checksums.is_changed() || state.physical_length > physical_end(state.length);
+        // The sectors of an unfinished sync may all lie beyond the length in the header. A sync without changed
+        // sectors may have left only a torn slot, which a second torn write could complete.
+        let has_unfinished_sync = state.checksums.is_changed()
+            || state.physical_length > physical_end(state.length)
+            || !header::is_intact(&*file, identity, state.synced - 1)?;
         let pages = Self::new(file, path, identity, health, state);
         if has_unfinished_sync {
             // Use up the epoch of that sync, so that its sectors never pass for those of later writes.

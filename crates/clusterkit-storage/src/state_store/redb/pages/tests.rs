@@ -154,6 +154,20 @@ fn a_page_of_an_unfinished_sync_beyond_the_end_does_not_pass_for_a_later_one() {
 }
 
 #[test]
+fn two_torn_writes_of_a_header_slot_are_not_damage() {
+    let (disk, backend) = create(4);
+    write(&backend, [0], 1);
+    let earlier = disk.fork();
+    write(&backend, [0], 2);
+    lose(&disk, &earlier, header::slot_offset(backend.0.synced()) + PAGE, PAGE_BYTES);
+    let backend = open_pages(&disk).unwrap();
+    let earlier = disk.fork();
+    write(&backend, [0, 1], 2);
+    lose(&disk, &earlier, header::slot_offset(backend.0.synced()), PAGE_BYTES);
+    open_pages(&disk).unwrap();
+}
+
+#[test]
 fn a_truncated_file_is_damage_only_if_it_lacks_written_pages() {
     for written in [511, 600] {
         let (disk, backend) = create(1_024);
