@@ -33,8 +33,9 @@
 //!
 //! A torn tail is overwritten with zeros, and the log skips the numbers of its entries. So if a disk that
 //! ignores flushes brings the tail back, old and new entries don't form one sequence, and opening finds a torn
-//! tail or a hole. Old entries can still go unnoticed in two cases: the segment had no room to record the skip, or
-//! the old tail reaches the end of its segment and the next segment has been freed.
+//! tail or a hole. Old entries can still go unnoticed in three cases: the segment had no room to record the skip,
+//! the process ended between the zeros and the skip, or the old tail reaches the end of its segment and the next
+//! segment has been freed.
 //!
 //! A range that the disk can't read is a hole if valid entries follow. If the log may end there, opening
 //! fails with [`OpenError::Unreadable`].
