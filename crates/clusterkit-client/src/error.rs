@@ -407,7 +407,9 @@ pub enum AttemptError {
     #[error("{0}")]
     Refused(Box<Problem>),
     /// A seed responded with something other than a topology that this client can read.
-    #[error("the response is not a valid topology")]
+    #[error(
+        "the response is not a valid topology; check that this is the public address of a ClusterKit node"
+    )]
     InvalidTopology(#[source] Arc<dyn StdError + Send + Sync>),
     /// The connection broke before the response arrived. The node may have executed the request.
     #[error("the connection broke before the response arrived")]
@@ -417,7 +419,9 @@ pub enum AttemptError {
     #[error("the node is no longer the leader, or is dead")]
     Moved,
     /// A proxy or another server has responded, not a ClusterKit node.
-    #[error("a proxy or another server responded with status {status}")]
+    #[error(
+        "a proxy or another server responded with status {status}; check the address, and the log of the proxy"
+    )]
     NotClusterKit {
         /// The HTTP status of the response.
         status: u16,

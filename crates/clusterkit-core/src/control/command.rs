@@ -511,7 +511,7 @@ pub enum Rejected {
         partition: PartitionId,
     },
     /// The node has registered again since, so the command is about an earlier incarnation.
-    #[error("{node} has registered again since, as incarnation {current}; read the topology again")]
+    #[error("{node} has restarted, and is now at incarnation {current}; read the topology again, and retry")]
     StaleIncarnation {
         /// The node.
         node: NodeId,
@@ -519,7 +519,9 @@ pub enum Rejected {
         current: Incarnation,
     },
     /// The partition's record has changed since. Read the topology again and decide anew.
-    #[error("{partition} has changed since and is at version {current}; read the topology again")]
+    #[error(
+        "{partition} has changed since it was read, and is now at version {current}; read the topology again, and retry"
+    )]
     StaleVersion {
         /// The partition.
         partition: PartitionId,

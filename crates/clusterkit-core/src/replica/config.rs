@@ -107,19 +107,19 @@ impl Config {
     ///
     /// The first rule that is violated.
     pub fn check(&self) -> Result<(), &'static str> {
-        let pauses =
-            [self.lag_max, self.support, self.resend, self.expand_after, self.drain_max, self.drain_pause];
-        let bytes = [
-            self.window_bytes,
-            self.node_window_bytes,
-            self.batch_bytes,
-            self.uncommitted_bytes_max,
-            self.tail_bytes_max,
-            self.tails_bytes_max,
-        ];
-        let are_set = pauses.iter().all(|pause| !pause.is_zero()) && bytes.iter().all(|bytes| *bytes > 0);
         let rules = [
-            (are_set, "durations and sizes must not be zero"),
+            (!self.lag_max.is_zero(), "lag_max must not be zero"),
+            (!self.support.is_zero(), "support must not be zero"),
+            (!self.resend.is_zero(), "resend must not be zero"),
+            (!self.expand_after.is_zero(), "expand_after must not be zero"),
+            (!self.drain_max.is_zero(), "drain_max must not be zero"),
+            (!self.drain_pause.is_zero(), "drain_pause must not be zero"),
+            (self.window_bytes > 0, "window_bytes must not be zero"),
+            (self.node_window_bytes > 0, "node_window_bytes must not be zero"),
+            (self.batch_bytes > 0, "batch_bytes must not be zero"),
+            (self.uncommitted_bytes_max > 0, "uncommitted_bytes_max must not be zero"),
+            (self.tail_bytes_max > 0, "tail_bytes_max must not be zero"),
+            (self.tails_bytes_max > 0, "tails_bytes_max must not be zero"),
             // A smaller margin for clock rates isn't safe, and a larger one isn't useful.
             ((10..=50).contains(&self.clock_margin_percent), "clock_margin_percent must be from 10 to 50"),
             (self.support <= SUPPORT_MAX, "support must not exceed SUPPORT_MAX"),
