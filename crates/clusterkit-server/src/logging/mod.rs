@@ -42,7 +42,9 @@ impl Filter {
     /// Parses a list of levels and of `module=level`, separated by commas.
     pub fn parse(level: &str) -> Result<Self, InvalidLevel> {
         let directives: Option<Vec<String>> = level.split(',').map(str::trim).map(directive).collect();
-        directives.and_then(|directives| directives.join(",").parse().ok()).map(Self).ok_or(InvalidLevel)
+        let targets: Targets = directives.and_then(|all| all.join(",").parse().ok()).ok_or(InvalidLevel)?;
+        // No level hides the report of dropped lines.
+        Ok(Self(targets.with_target(module_path!(), LevelFilter::ERROR)))
     }
 }
 
@@ -91,7 +93,7 @@ fn spawn_writer(mut out: impl Write + Send + 'static) -> io::Result<()> {
                 "log lines were dropped; check the program or disk that receives the log"
             );
         }
-        if let Err(error) = out.write_all(lines).and_then(|()| out.flush()) {
+        if let Err(error) = write_lines(&mut out, lines) {
             drop(writeln!(
                 io::stderr(),
                 "cannot write the log: {error}; check the pipe or file that receives it"
@@ -102,6 +104,12 @@ fn spawn_writer(mut out: impl Write + Send + 'static) -> io::Result<()> {
         QUEUE.write_next(&mut write);
     };
     std::thread::Builder::new().name("log".to_owned()).spawn(run).map(drop)
+}
+
+/// Writes each line with a call of its own. A pipe keeps only writes up to `PIPE_BUF` in one piece (see `pipe(7)`), and other
+/// processes may write to the same pipe.
+fn write_lines(out: &mut impl Write, lines: &[u8]) -> io::Result<()> {
+    lines.split_inclusive(|byte| *byte == b'\n').try_for_each(|line| out.write_all(line))
 }
 
 /// Converts one part of the log level to directives of the filter.
@@ -149,6 +157,30 @@ mod tests {
         check("info,openraft=debug", "openraft::core", true);
         check("warn,clusterkit::audit=info", "clusterkit::audit", true);
         check("warn,clusterkit::audit=info", "clusterkit::node", false);
+    }
+
+    #[test]
+    fn dropped_lines_are_reported_at_any_level() {
+        let Filter(filter) = Filter::parse("off,clusterkit::audit=info").expect("a valid level");
+        assert!(filter.would_enable("clusterkit_server::logging", &tracing::Level::ERROR));
+    }
+
+    #[test]
+    fn each_line_is_one_write() {
+        struct Writes(Vec<Vec<u8>>);
+        impl Write for Writes {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.0.push(bytes.to_vec());
+                Ok(bytes.len())
+            }
+
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let mut writes = Writes(Vec::new());
+        write_lines(&mut writes, b"a\nb\n").expect("written");
+        assert_eq!(writes.0, [b"a\n", b"b\n"]);
     }
 
     #[test]

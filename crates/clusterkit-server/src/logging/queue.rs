@@ -15,7 +15,7 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Log lines that wait to be written. Writing to the queue never blocks: each call adds one line, or drops it.
 ///
 /// Invariants:
-/// - lines are written in order, and either completely or not at all;
+/// - the writer gets whole lines, in order;
 /// - after a line was dropped, further lines are dropped until the writer takes the waiting ones. So each report of dropped
 ///   lines stands for one gap.
 #[derive(Debug, Default)]
