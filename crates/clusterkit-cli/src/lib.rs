@@ -21,6 +21,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use clap::Parser;
 use clap::error::ErrorKind;
@@ -31,17 +34,22 @@ use self::failure::{EXIT_USAGE, Failure, Result};
 #[cfg(fuzzing)]
 pub use self::fuzz::fuzz;
 
+/// Maximum time that a node or another long-running command waits to print its last error.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Runs the command in the arguments of the process.
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return not_a_command(&error),
     };
+    let handles_signals = unhandled_signals(&cli.command).is_empty();
     let Err(failure) = run(cli.command) else { return ExitCode::SUCCESS };
     let exit_code = failure.exit_code();
     // A closed pipe is not an error, since its reader has ended.
     if exit_code != 0 && !matches!(failure, Failure::Negative(_)) {
-        print_error(&failure.to_string());
+        let print = if handles_signals { print_error_in_time } else { print_error };
+        print(&failure.to_string());
     }
     ExitCode::from(exit_code)
 }
@@ -131,6 +139,20 @@ fn not_a_command(error: &clap::Error) -> ExitCode {
 fn print_error(text: &str) {
     let lines: Vec<_> = text.lines().map(str::trim).collect();
     terminal::note(&format!("error: {}", lines.join(" ")));
+}
+
+/// Like [`print_error`], but gives up after [`ERROR_TIMEOUT`]. For commands that handle signals themselves, because only
+/// SIGKILL could end them while standard error blocks.
+fn print_error_in_time(text: &str) {
+    let ((printed, wait), owned) = (mpsc::sync_channel(1), text.to_owned());
+    let print = move || {
+        print_error(&owned);
+        printed.send(())
+    };
+    match thread::Builder::new().spawn(print) {
+        Ok(_) => _ = wait.recv_timeout(ERROR_TIMEOUT),
+        Err(_) => print_error(text),
+    }
 }
 
 #[cfg(test)]

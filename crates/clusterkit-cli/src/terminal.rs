@@ -66,6 +66,19 @@ impl Signals {
         Self::listen([SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup))
     }
 
+    /// Ignores SIGHUP from now on. A closing terminal sends two, and the second must not abort the stop that the first has begun.
+    pub(crate) fn ignore_hangups(&mut self) {
+        self.0.retain(|(kind, _)| *kind != SignalKind::hangup());
+    }
+
+    /// Runs `work` until it is done. Returns `None` if a signal arrives first.
+    pub(crate) async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            outcome = work => Some(outcome),
+            _ = self.next() => None,
+        }
+    }
+
     /// Waits for the next signal, and returns its kind.
     pub(crate) async fn next(&mut self) -> SignalKind {
         let next = self.0.iter_mut().map(|(kind, signal)| Box::pin(signal.recv().map(move |_| *kind)));

@@ -15,8 +15,8 @@ use crate::cli::{Bench, BenchAll, BenchGraph, BenchKv, BenchQueue, BenchTarget, 
 use crate::commands::context;
 use crate::dev::child::ClusterOptions;
 use crate::failure::{Failure, Result};
-use crate::local_cluster::{LocalCluster, unless_interrupted};
-use crate::terminal::StderrProgress;
+use crate::local_cluster::LocalCluster;
+use crate::terminal::{Signals, StderrProgress};
 
 /// Namespace of the data of all benchmarks.
 const NAMESPACE: &str = "bench";
@@ -56,12 +56,12 @@ async fn finish(
     format: Format,
     removal: Option<impl Future<Output = Result>>,
 ) -> Result {
-    let outcome = unless_interrupted(parts).await;
+    let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
+    let outcome = signals.unless_received(parts).await.unwrap_or(Err(Failure::Interrupted));
     let outcome = outcome.and_then(|reports| report::print(&reports, format.output()));
-    match removal {
-        Some(removal) => unless_interrupted(removal).await.and(outcome),
-        None => outcome,
-    }
+    let Some(removal) = removal else { return outcome };
+    signals.ignore_hangups();
+    signals.unless_received(removal).await.unwrap_or(Err(Failure::Interrupted)).and(outcome)
 }
 
 /// Returns a client for the measured cluster. Starts a temporary cluster first if `nodes` is set.

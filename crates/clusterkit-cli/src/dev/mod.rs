@@ -90,12 +90,10 @@ async fn supervise(mut cluster: LocalCluster, signals: &mut Signals) -> Result {
             _ = signals.next() => break,
         }
     }
-    terminal::print(&format!("\n   stopping {}", counted(cluster.running().len(), "node")))?;
-    tokio::select! {
-        () = cluster.stop_all() => {}
-        _ = signals.next() => {}
-        () = tokio::time::sleep(STOP_TIMEOUT) => {}
-    }
+    // The terminal may have been closed.
+    drop(terminal::print(&format!("\n   stopping {}", counted(cluster.running().len(), "node"))));
+    signals.ignore_hangups();
+    signals.unless_received(tokio::time::timeout(STOP_TIMEOUT, cluster.stop_all())).await;
     cluster.kill_all().await
 }
 

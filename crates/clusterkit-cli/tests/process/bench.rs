@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Finished, clusterkit, eventually, finish_within, run};
+use crate::harness::{Finished, Running, clusterkit, eventually, finish_within, run, with_sighup};
 use crate::http::single;
 use crate::secure::SecureCluster;
 
@@ -62,6 +62,20 @@ fn a_benchmark_of_a_running_cluster_removes_only_its_own_keys() {
     let left = node.ask(&["kv", "scan", "--ns", "bench", "-o", "json"]);
     let left = left.json()["items"].clone();
     assert_eq!((left.as_array().map(Vec::len), left[0]["key"].as_str()), (Some(1), Some("key-1")), "{left}");
+}
+
+#[test]
+fn a_benchmark_removes_its_keys_when_its_terminal_is_closed() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (node, _running) = single(&home);
+    let load =
+        ["bench", "kv", "--url", &node.http, "--read-share", "0", "--clients", "1", "--seconds", "600"];
+    let mut bench = Running::start(with_sighup(false, &load), home.path(), "bench");
+    let count =
+        || node.ask(&["kv", "scan", "--ns", "bench", "-o", "json"]).json()["items"].as_array().map(Vec::len);
+    eventually("the first keys", || count().filter(|count| *count >= 50));
+    assert_eq!(bench.hang_up().code(), Some(130), "{}", bench.stderr());
+    assert!(count() <= Some(1), "only the write that was in flight can come after the removal");
 }
 
 #[test]

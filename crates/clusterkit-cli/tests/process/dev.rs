@@ -1,11 +1,13 @@
 //! `clusterkit dev`: a cluster of child processes that a single signal stops.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::harness::{Running, clusterkit, eventually, is_running, run, signal, with_sighup};
+use crate::harness::{DEADLINE, Running, clusterkit, eventually, is_running, run, signal, with_sighup};
 
 const LAST_LINE: &str = "Ctrl-C stops";
 /// Value of `CK_CONFIG`, which `clusterkit dev` must ignore.
@@ -115,6 +117,27 @@ fn an_interrupted_start_leaves_no_files() {
     check(&["dev", "--nodes", "3"], Signal::INT, 0, "");
     check(&["demo", "--scenario", "kill-leader"], Signal::TERM, 130, "error: interrupted\n");
     check(&["demo", "--scenario", "kill-leader"], Signal::HUP, 130, "error: interrupted\n");
+}
+
+#[test]
+fn a_closed_terminal_stops_the_nodes_in_order() {
+    let home = tempfile::tempdir().expect("a directory");
+    let data = home.path().join("data");
+    let command = with_sighup(false, &["dev", "--nodes", "2", "--data", &data.display().to_string()]);
+    // As with a closed terminal, a write to a closed datagram socket fails with another error than a closed pipe.
+    let (terminal, output) = UnixDatagram::pair().expect("a pair of sockets");
+    let mut dev =
+        Running::start_with(command, home.path(), "dev", |command| _ = command.stdout(OwnedFd::from(output)));
+    terminal.set_read_timeout(Some(DEADLINE)).expect("set");
+    let (mut text, mut buffer) = (String::new(), [0; 8_192]);
+    while !(text.contains(LAST_LINE) && text.ends_with('\n')) {
+        let count = terminal.recv(&mut buffer).expect("the banner");
+        text += &String::from_utf8_lossy(&buffer[..count]);
+    }
+    drop(terminal);
+    assert_eq!(dev.hang_up().code(), Some(0), "{}", dev.stderr());
+    let log = std::fs::read_to_string(data.join("node-1.log")).expect("read");
+    assert!(log.contains("stopped"), "{log}");
 }
 
 #[test]

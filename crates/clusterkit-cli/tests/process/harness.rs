@@ -202,6 +202,15 @@ impl Running {
         eventually("the end of the process", || self.ended())
     }
 
+    /// Sends SIGHUP until the process has ended. A closing terminal sends more than one, too.
+    pub(crate) fn hang_up(&mut self) -> ExitStatus {
+        eventually("the end of the process", || {
+            // With so many, a signal arrives even during a short cleanup.
+            (0..20_000).for_each(|_| signal(self.pid(), Signal::HUP));
+            self.ended()
+        })
+    }
+
     /// Kills the process, like a crash.
     pub(crate) fn kill(&mut self) {
         self.child.kill().expect("killed");

@@ -38,6 +38,16 @@ fn a_node_serves_and_stops_while_nobody_reads_its_log() {
 }
 
 #[test]
+fn a_failed_node_ends_while_nobody_reads_its_error() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--seeds", &free_addr(), "--join-timeout", "1s"]);
+    let (_unread, writer) = full_socket();
+    let mut node =
+        Running::start_with(plan.command(), home.path(), "node-1", |command| _ = command.stderr(writer));
+    assert_eq!(node.wait().code(), Some(1));
+}
+
+#[test]
 fn a_single_node_serves_health_and_stops_cleanly() {
     let home = tempfile::tempdir().expect("a directory");
     let plan = NodePlan::new(
