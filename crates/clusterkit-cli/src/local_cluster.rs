@@ -37,7 +37,7 @@ const USER: &str = "load";
 /// deletes its directory.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
-    signals.unless_received(work).await.unwrap_or(Err(Failure::Interrupted))
+    signals.unless_received(Box::pin(work)).await.unwrap_or(Err(Failure::Interrupted))
 }
 
 /// A cluster of child processes. Dropping it kills all nodes.

@@ -57,11 +57,11 @@ async fn finish(
     removal: Option<impl Future<Output = Result>>,
 ) -> Result {
     let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
-    let outcome = signals.unless_received(parts).await.unwrap_or(Err(Failure::Interrupted));
+    let outcome = signals.unless_received(Box::pin(parts)).await.unwrap_or(Err(Failure::Interrupted));
     let outcome = outcome.and_then(|reports| report::print(&reports, format.output()));
     let Some(removal) = removal else { return outcome };
     signals.ignore_hangups();
-    signals.unless_received(removal).await.unwrap_or(Err(Failure::Interrupted)).and(outcome)
+    signals.unless_received(Box::pin(removal)).await.unwrap_or(Err(Failure::Interrupted)).and(outcome)
 }
 
 /// Returns a client for the measured cluster. Starts a temporary cluster first if `nodes` is set.
