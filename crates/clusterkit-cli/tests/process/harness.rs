@@ -298,7 +298,7 @@ impl NodePlan {
     }
 }
 
-/// Like [`clusterkit`], but the command ignores SIGHUP as under `nohup`, or doesn't, whatever this process does.
+/// Like [`clusterkit`], but sets whether the command ignores SIGHUP, as under `nohup`. Otherwise it would inherit that.
 pub(crate) fn with_sighup(is_ignored: bool, args: &[&str]) -> Command {
     let (inner, mut command) = (clusterkit(args), Command::new("env"));
     command.arg(if is_ignored { "--ignore-signal=HUP" } else { "--default-signal=HUP" });

@@ -75,7 +75,7 @@ pub fn start_warnings() -> io::Result<()> {
     spawn_writer(io::stderr())
 }
 
-/// Adds `text` and a line break to the log, whatever its level and format are.
+/// Adds `text` and a line break to the log, regardless of the log level and format.
 pub fn print(text: &str) {
     QUEUE.push(format!("{}\n", text.trim_end_matches('\n')).as_bytes());
 }
