@@ -62,7 +62,7 @@ impl Signals {
     /// Listens for the signals that end a command with child processes: Ctrl-C, SIGTERM and SIGHUP. Under `nohup`, SIGHUP
     /// stays ignored.
     pub(crate) fn listen_for_stop() -> io::Result<Self> {
-        let hangup = Some(SignalKind::hangup()).filter(|kind| !is_ignored(*kind));
+        let hangup = Some(SignalKind::hangup()).filter(|kind| !may_be_ignored(*kind));
         Self::listen([SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup))
     }
 
@@ -86,12 +86,13 @@ impl Signals {
     }
 }
 
-/// Returns true if this process ignores signals of this kind; see `proc_pid_status(5)`. Returns false on systems other than Linux.
-fn is_ignored(kind: SignalKind) -> bool {
+/// Returns true if this process ignores signals of this kind; see `proc_pid_status(5)`. Also returns true on systems other than
+/// Linux, where this is unknown.
+fn may_be_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask =
         status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)
+    mask.is_none_or(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)
 }
 
 /// Makes signals of these kinds end this process if it is process 1, as in a container. Linux discards the signals for which
