@@ -155,14 +155,14 @@ impl EntryHeader {
         (plausible && checksum == checksum_of(key, checked)).then_some(header)
     }
 
-    /// Decodes the header of a skip with one flipped bit at the beginning of `bytes`. No later entry identifies a
-    /// lost skip, so the skipped numbers would look like lost entries of unknown streams.
-    pub(super) fn decode_damaged_skip(key: ChecksumKey, bytes: &[u8]) -> Option<Self> {
+    /// Decodes a `Free` or `Skip` header with one flipped bit at the beginning of `bytes`. No later entry identifies
+    /// these kinds, so their loss would look like lost entries of unknown streams.
+    pub(super) fn repair(key: ChecksumKey, bytes: &[u8]) -> Option<Self> {
         let damaged: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
         (0..HEADER_BYTES * 8).find_map(|bit| {
             let mut repaired = *damaged;
             repaired[bit / 8] ^= 1 << (bit % 8);
-            Self::decode(key, &repaired).filter(|header| header.kind == EntryKind::Skip)
+            Self::decode(key, &repaired).filter(|header| matches!(header.kind, EntryKind::Free | EntryKind::Skip))
         })
     }
 

@@ -79,7 +79,7 @@ pub(super) struct Gap {
     pub(super) position: u64,
     /// Numbers of the damaged entries.
     pub(super) lost: Range<u64>,
-    /// The header, if only the payload is damaged, or one bit of a skip. Then exactly one entry is lost.
+    /// The header, if only the payload is damaged, or if it was repaired. Then exactly one entry is lost.
     pub(super) header: Option<EntryHeader>,
     /// True if the segment is the first one, or if segments before it were freed.
     pub(super) jump: bool,
@@ -131,7 +131,7 @@ impl<'a> EntryReader<'a> {
     pub(super) fn step(&mut self) -> Result<ReadStep, DiskError> {
         let (at, position) = (self.at, self.position);
         let read = match self.read_entry(at, position)? {
-            Read::Nothing => self.read_damaged_skip(at, position)?.map_or(Read::Nothing, Read::Torn),
+            Read::Nothing => self.repair_header(at, position)?.map_or(Read::Nothing, Read::Torn),
             read => read,
         };
         match read {
@@ -240,10 +240,10 @@ impl<'a> EntryReader<'a> {
         Ok(self.decode(at, &bytes.slice((position as usize).min(bytes.len())..)))
     }
 
-    fn read_damaged_skip(&mut self, at: usize, position: u64) -> Result<Option<EntryHeader>, DiskError> {
+    fn repair_header(&mut self, at: usize, position: u64) -> Result<Option<EntryHeader>, DiskError> {
         let Some(segment) = &self.sources[at].segment else { return Ok(None) };
         let bytes = self.contents(at)?.bytes;
-        Ok(EntryHeader::decode_damaged_skip(segment.key, bytes.get(position as usize..).unwrap_or_default()))
+        Ok(EntryHeader::repair(segment.key, bytes.get(position as usize..).unwrap_or_default()))
     }
 
     /// Decodes the entry at the start of `bytes`, which are from the segment with index `at`.

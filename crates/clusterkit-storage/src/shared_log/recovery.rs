@@ -265,12 +265,13 @@ fn forget_freed(
 ) -> Result<(), DiskError> {
     let mut reader = EntryReader::new(all, base);
     loop {
-        match reader.step()? {
+        let header = match reader.step()? {
             ReadStep::End(_) => return Ok(()),
-            ReadStep::Entry(found) if found.header.kind == EntryKind::Free => {
-                gone.retain(|id| u64::from(id.0) != found.header.offset);
-            }
-            ReadStep::Entry(_) | ReadStep::Gap(_) => {}
+            ReadStep::Entry(found) => Some(found.header),
+            ReadStep::Gap(gap) => gap.header,
+        };
+        if let Some(free) = header.filter(|header| header.kind == EntryKind::Free) {
+            gone.retain(|id| u64::from(id.0) != free.offset);
         }
     }
 }

@@ -679,6 +679,33 @@ fn a_flipped_bit_in_a_skip_affects_no_stream() {
     }
 }
 
+/// Returns the positions of the entries in a segment that free other segments.
+fn free_entries(segment: &[u8]) -> Vec<u64> {
+    let (mut found, mut at) = (Vec::new(), 0);
+    while let Some(header) = segment.get(at..at + HEADER as usize).filter(|header| header[12] != 0) {
+        found.extend((header[12] == 3).then_some(at as u64));
+        at += header.len() + u32::from_le_bytes(header[8..12].try_into().unwrap()) as usize;
+    }
+    found
+}
+
+#[test]
+fn a_flipped_bit_in_an_entry_that_frees_a_segment_affects_no_stream() {
+    for (ending, sample) in samples().iter().enumerate() {
+        let segment = active(&sample.disk);
+        let entries = free_entries(&bytes(&sample.disk, &segment));
+        assert_ne!(entries, [0; 0]);
+        for entry in entries {
+            // One bit of each byte.
+            for byte in 0..HEADER {
+                let context = format!("ending {ending}, entry at {entry}, byte {byte}");
+                let flip = |disk: &SimDisk| disk.flip_bit(&segment, entry + byte, byte as u32).unwrap();
+                assert_eq!(sample.check(&context, 0, flip), Seen::Nothing, "{context}");
+            }
+        }
+    }
+}
+
 #[test]
 fn a_log_without_its_format_is_not_a_new_log() {
     let (disk, _) = closed();
