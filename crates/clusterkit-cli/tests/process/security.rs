@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
@@ -159,6 +160,22 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
         );
     }
     assert!(!log.contains("ck_") && !log.contains("ckf_"), "the log has no token");
+}
+
+#[test]
+fn a_client_that_tries_a_token_and_hangs_up_is_in_the_audit_log() {
+    let cluster = SecureCluster::start(1);
+    eventually("the denial", || {
+        let mut stream = TcpStream::connect(&cluster.plans[0].http).expect("a connection");
+        stream
+            .write_all(b"GET /v1/kv/probe HTTP/1.1\r\nauthorization: Bearer ck_guess\r\n\r\n")
+            .expect("sent");
+        // The client gives up before the node has finished waiting for the token.
+        stream.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+        drop(stream.read(&mut [0]));
+        let parts = ["clusterkit::audit", "GET /v1/kv/probe", "abandoned_with_unknown_token"];
+        cluster.nodes[0].stdout().lines().find(|line| parts.iter().all(|part| line.contains(part))).map(drop)
+    });
 }
 
 #[test]

@@ -162,7 +162,8 @@ impl EntryHeader {
         (0..HEADER_BYTES * 8).find_map(|bit| {
             let mut repaired = *damaged;
             repaired[bit / 8] ^= 1 << (bit % 8);
-            Self::decode(key, &repaired).filter(|header| matches!(header.kind, EntryKind::Free | EntryKind::Skip))
+            Self::decode(key, &repaired)
+                .filter(|header| matches!(header.kind, EntryKind::Free | EntryKind::Skip))
         })
     }
 

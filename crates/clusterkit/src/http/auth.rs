@@ -162,12 +162,14 @@ async fn authenticate(
     let is_trusted = connection.is_local && tls.options.trusts_local && !is_forwarded;
     let of_user =
         |user: Arc<TokenUser>| (Principal(PrincipalKind::User(user.clone())), Some(user.revoked.clone()));
+    let action = Action { method: request.method(), path: request.uri().path(), peer: connection.peer };
     if let Requirement::CredentialOrSignature { action_header } = requirement
         && let Some(signature) = Signature::of(request, action_header)
     {
         return match signature.tokens() {
             Some(tokens) => {
-                Box::pin(verify_signature(shared, &signature, tokens, request)).await.map(of_user)
+                let user = find_user(shared, tokens, &action).await?.ok_or_else(unknown_access_key)?;
+                Box::pin(verify_signature(shared, &signature, user, request)).await.map(of_user)
             }
             None if is_trusted => Ok((Principal(PrincipalKind::Trusted), None)),
             None => Err(unknown_access_key()),
@@ -191,26 +193,25 @@ async fn authenticate(
         return Err(unauthenticated("the header `authorization` has no bearer token"));
     }
     let hash = hash_token(token.trim_ascii());
-    let mut user = find_user(shared, hash..=hash).await?;
+    let mut user = find_user(shared, hash..=hash, &action).await?;
     // A node that was cut off may have missed the revocation, and the change would outlast that moment.
     if user.is_some() && requirement == Requirement::Cluster(Verb::Admin) && !request.method().is_safe() {
         if !shared.confirm_access_within(Instant::now(), CONTROLLER_TIMEOUT).await {
             let detail = "this node can't check the token, because it lags or reaches no controller; nothing changed, try again or use another node";
             return Err(Problem::new(code::NO_CONTROLLER, detail));
         }
-        user = find_user(shared, hash..=hash).await?;
+        user = find_user(shared, hash..=hash, &action).await?;
     }
     user.map(of_user).ok_or_else(|| unauthenticated("the token is unknown, expired or revoked"))
 }
 
-/// Returns the user who has signed a request. Reads the body, which the signature covers, only if the key is known.
+/// Returns `user` if that user has signed the request. Reads the body, which the signature covers.
 async fn verify_signature(
     shared: &Shared,
     signature: &Signature,
-    tokens: RangeInclusive<TokenHash>,
+    user: Arc<TokenUser>,
     request: &mut Request,
 ) -> Result<Arc<TokenUser>, Problem> {
-    let user = find_user(shared, tokens).await?.ok_or_else(unknown_access_key)?;
     let (headers, body) = (request.headers().clone(), std::mem::take(request.body_mut()));
     let body = read_body(&headers, body, SIGNED_BODY_BYTES_MAX).await?;
     if user.revoked.is_cancelled() {
@@ -227,6 +228,7 @@ async fn verify_signature(
 async fn find_user(
     shared: &Shared,
     hashes: RangeInclusive<TokenHash>,
+    action: &Action<'_>,
 ) -> Result<Option<Arc<TokenUser>>, Problem> {
     let find =
         |directory: &Directory| directory.users.range(hashes.clone()).next().map(|(_, user)| user.clone());
@@ -235,8 +237,11 @@ async fn find_user(
     let mut user = find(&shared.directory.borrow());
     if user.is_none() {
         let (arrived_at, mut directories) = (Instant::now(), shared.directory.subscribe());
-        let is_known = timeout(NEW_TOKEN_WAIT, directories.wait_for(has_token)).await.is_ok();
-        if !is_known && !shared.confirm_access(arrived_at).await {
+        let mut pending = PendingDenial(Some(action));
+        let is_current = timeout(NEW_TOKEN_WAIT, directories.wait_for(has_token)).await.is_ok()
+            || shared.confirm_access(arrived_at).await;
+        pending.0.take();
+        if !is_current {
             return Err(unconfirmed("token"));
         }
         let directory = shared.directory();
@@ -280,6 +285,18 @@ impl fmt::Display for Action<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {:.200}", self.method, self.path)?;
         self.peer.map_or(Ok(()), |peer| write!(f, " from {peer}"))
+    }
+}
+
+/// Logs a denial if a request is dropped while the node waits for its unknown token. The wait alone shows that the
+/// token is invalid, so a client could otherwise try tokens without a trace.
+struct PendingDenial<'a>(Option<&'a Action<'a>>);
+
+impl Drop for PendingDenial<'_> {
+    fn drop(&mut self) {
+        if let Some(action) = self.0 {
+            log_denial(&Principal::default(), action, &"abandoned_with_unknown_token");
+        }
     }
 }
 
