@@ -91,6 +91,10 @@ class Case(unittest.TestCase):
             ("ring", "third_party/fiat/LICENSE"),
             ("granit-parser", "Copyright (c) 2015 Chen Yuheng"),
             ("openraft", "authors = "),
+            ("futures-channel", "Redistributions in binary form must reproduce"),
+            ("tracing-subscriber", "Rich Felker"),
+            ("openraft-rt", "Copyright (c) Tokio Contributors"),
+            ("miniz_oxide", "Frommi"),
         ]:
             self.assertIn(expected, sections[name])
         self.assertNotIn("clusterkit-core", sections)
