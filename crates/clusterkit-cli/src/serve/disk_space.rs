@@ -38,18 +38,22 @@ pub(super) async fn restart_if_full(
         outcome => return outcome,
     };
     tracing::error!(error = %failure, "the node has stopped because its disk is full; delete other files from the disk, and the node restarts by itself unless it is asked to stop");
+    // `exec` discards the signals that were caught, so nothing may wait after the last check for a stop request.
     tokio::select! {
+        biased;
         _ = stop_requests.first() => return Err(failure),
-        () = wait_for_room(&config.data_dir) => {}
+        () = async {
+            wait_for_room(&config.data_dir).await;
+            tracing::info!("the disk has free space again; restarting the node");
+            drop(tokio::task::spawn_blocking(logging::flush).await);
+        } => {}
     }
-    tracing::info!("the disk has free space again; restarting the node");
     let program = crate::own_program().map_err(Failure::Spawn)?;
     let mut command = Command::new(program);
     // The token has been read, and the node no longer needs it.
     if has_token_from_input(config) {
         command.stdin(Stdio::null());
     }
-    logging::flush();
     // `exec` only returns if it has failed.
     Err(Failure::Spawn(command.args(std::env::args_os().skip(1)).exec()))
 }

@@ -1,9 +1,9 @@
 //! Starts, stops and queries the processes under test. No process outlives its test.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::net::{SendFlags, send};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -314,12 +315,26 @@ pub(crate) fn with_sighup(is_ignored: bool, args: &[&str]) -> Command {
 
 /// Returns the reading and the writing end of a full socket. Writes block until somebody reads, as with a log collector that hangs.
 pub(crate) fn full_socket() -> (UnixStream, OwnedFd) {
-    let (reader, mut writer) = UnixStream::pair().expect("a pair of sockets");
-    writer.set_nonblocking(true).expect("set");
-    while writer.write(&[b'\n'; 1024]).is_ok() {}
-    writer.set_nonblocking(false).expect("set");
+    let (reader, writer) = UnixStream::pair().expect("a pair of sockets");
+    fill(&writer);
     reader.set_read_timeout(Some(DEADLINE)).expect("set");
     (reader, writer.into())
+}
+
+/// Writes empty lines to a socket until it is full.
+pub(crate) fn fill(socket: impl AsFd) {
+    while send(&socket, &[b'\n'; 1024], SendFlags::DONTWAIT).is_ok() {}
+}
+
+/// Starts a process, and blocks its standard output as soon as it has written a line with `part`. Also returns the reading end.
+pub(crate) fn blocked_after(command: Command, dir: &Path, part: &str) -> (Running, UnixStream) {
+    let (reader, writer) = UnixStream::pair().expect("a pair of sockets");
+    reader.set_read_timeout(Some(DEADLINE)).expect("set");
+    let output = OwnedFd::from(writer.try_clone().expect("a copy"));
+    let process = Running::start_with(command, dir, "blocked", |command| _ = command.stdout(output));
+    assert!(BufReader::new(&reader).lines().any(|line| line.expect("a line").contains(part)));
+    fill(writer);
+    (process, reader)
 }
 
 /// Starts a command whose standard output is a pipe without a reader.

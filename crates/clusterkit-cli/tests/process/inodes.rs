@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{NodePlan, Running, eventually};
+use crate::harness::{NodePlan, Running, blocked_after, eventually};
 
 const INODES: u32 = 500;
 
@@ -16,11 +16,52 @@ fn with_few_inodes(dir: &Path) -> Command {
     command
 }
 
+/// Returns true if [`with_few_inodes`] works on this machine. Otherwise prints why the test is skipped.
+fn can_mount(dir: &Path) -> bool {
+    let can_mount = with_few_inodes(dir).arg("true").status().is_ok_and(|status| status.success());
+    if !can_mount {
+        eprintln!("skipped: cannot mount a file system in a namespace");
+    }
+    can_mount
+}
+
+/// Returns the path at which this process finds the directory `others` in the `home` of a node.
+fn others_of(node: &Running, home: &Path) -> PathBuf {
+    format!("/proc/{}/root{}/others", node.pid(), home.display()).into()
+}
+
+#[test]
+fn sigterm_is_not_lost_while_a_blocked_log_delays_the_restart() {
+    let home = tempfile::tempdir().expect("a directory");
+    if !can_mount(home.path()) {
+        return;
+    }
+    let (plan, mut command) = (NodePlan::new(home.path(), "a", &[]), with_few_inodes(home.path()));
+    let use_up_inodes =
+        format!(r#"mkdir "$0/others"; seq -f "$0/others/%g" {INODES} | xargs touch; exec "$@""#);
+    command.args(["sh", "-c", &use_up_inodes]).arg(home.path());
+    command.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let (mut node, _reader) = blocked_after(command, home.path(), "waiting for free disk space");
+
+    fs::remove_dir_all(others_of(&node, home.path())).expect("removed");
+    // The next line announces the restart. The first argument of its system call is file descriptor 1.
+    let is_writing = |thread: PathBuf| {
+        fs::read_to_string(thread.join("syscall")).is_ok_and(|call| call.split(' ').nth(1) == Some("0x1"))
+    };
+    eventually("the blocked log line", || {
+        fs::read_dir(format!("/proc/{}/task", node.pid()))
+            .ok()?
+            .flatten()
+            .find(|thread| is_writing(thread.path()))
+    });
+    node.terminate();
+}
+
 #[test]
 fn a_node_without_inodes_logs_the_cause_and_waits_for_them() {
     let home = tempfile::tempdir().expect("a directory");
-    if !with_few_inodes(home.path()).arg("true").status().is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: cannot mount a file system in a namespace");
+    if !can_mount(home.path()) {
+        return;
     }
     let (plan, mut command) = (NodePlan::new(home.path(), "a", &[]), with_few_inodes(home.path()));
     command.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
@@ -28,7 +69,7 @@ fn a_node_without_inodes_logs_the_cause_and_waits_for_them() {
     plan.wait_until("healthy");
     assert_eq!(plan.ask(&["kv", "put", "kept", "1"]).code, Some(0));
 
-    let others = PathBuf::from(format!("/proc/{}/root{}/others", node.pid(), home.path().display()));
+    let others = others_of(&node, home.path());
     fs::create_dir(&others).expect("a directory");
     let log = eventually("the end of the node", || {
         // The node may have freed inodes since the last round.
