@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use clusterkit_api::activity::{Activity, ActivitySecond};
 use clusterkit_api::cluster::{Event, Status};
 use clusterkit_client::{Admin, Error};
-use ratatui::Frame;
 use ratatui::crossterm::event::{self, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
+use ratatui::{DefaultTerminal, Frame};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -47,8 +47,8 @@ pub(crate) async fn show(admin: Admin) -> Result {
     }
     let snapshot = fetch(&admin).await?;
     let ended = CancellationToken::new();
-    let _guard = (ended.clone().drop_guard(), RestoreTerminal);
-    let screen = ratatui::try_init()?;
+    let (_end_guard, mut restore) = (ended.clone().drop_guard(), RestoreTerminal(None));
+    let screen = restore.0.insert(ratatui::try_init()?);
     tokio::select! {
         _ = tokio::task::spawn_blocking(move || wait_for_quit(&ended)) => Ok(()),
         failure = refresh(screen, admin, snapshot) => Err(failure.into()),
@@ -56,11 +56,17 @@ pub(crate) async fn show(admin: Admin) -> Result {
 }
 
 /// Leaves the raw mode and the alternate screen when it is dropped.
-struct RestoreTerminal;
+struct RestoreTerminal(Option<DefaultTerminal>);
 
 impl Drop for RestoreTerminal {
     fn drop(&mut self) {
-        ratatui::restore();
+        // `Terminal::drop` and `ratatui::restore` report errors with `eprintln!`, which panics if the terminal is closed.
+        if let Some(mut screen) = self.0.take()
+            && screen.show_cursor().is_err()
+        {
+            std::mem::forget(screen);
+        }
+        drop(ratatui::try_restore());
     }
 }
 
@@ -80,7 +86,7 @@ fn wait_for_quit(ended: &CancellationToken) -> io::Result<()> {
 }
 
 /// Updates the screen. Returns only if the terminal fails.
-async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, snapshot: Snapshot) -> io::Error {
+async fn refresh(screen: &mut DefaultTerminal, first: Admin, snapshot: Snapshot) -> io::Error {
     let mut source = SnapshotSource::new(first, snapshot);
     loop {
         let stale = source.is_stale.then(|| source.snapshot.at.elapsed());

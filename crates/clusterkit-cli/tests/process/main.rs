@@ -26,5 +26,6 @@ mod secure;
 mod security;
 mod serve;
 mod stop;
+mod top;
 mod transfer;
 mod watch;
