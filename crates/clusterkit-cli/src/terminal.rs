@@ -1,6 +1,7 @@
 //! Terminals: colours, progress lines, shell quoting, and signals such as Ctrl-C.
 
 use std::io::{self, IsTerminal, Write};
+use std::pin::pin;
 
 use futures_util::future::{FutureExt, select_all};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -37,6 +38,11 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
         .or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) })
 }
 
+/// Like [`print()`], but writes in another thread, so that the caller can still handle signals while the output blocks.
+pub(crate) async fn print_async(text: String) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || print(&text)).await?
+}
+
 /// Like [`print()`], but fails if the pipe is closed. For commands that would otherwise print forever.
 pub(crate) fn print_to_reader(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
@@ -66,16 +72,24 @@ impl Signals {
         Self::listen([SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup))
     }
 
-    /// Ignores SIGHUP from now on. A closing terminal sends two, and the second must not abort the stop that the first has begun.
-    pub(crate) fn ignore_hangups(&mut self) {
-        self.0.retain(|(kind, _)| *kind != SignalKind::hangup());
-    }
-
     /// Runs `work` until it is done. Returns `None` if a signal arrives first.
     pub(crate) async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             outcome = work => Some(outcome),
             _ = self.next() => None,
+        }
+    }
+
+    /// Like [`unless_received`](Self::unless_received), but after SIGHUP, finishes `cleanup` before it returns `None`. A closing
+    /// terminal sends SIGHUP twice, and the second must not abort the cleanup that the first has begun.
+    pub(crate) async fn clean_up<T>(&mut self, cleanup: impl Future<Output = T>) -> Option<T> {
+        let (mut cleanup, mut is_hung_up) = (pin!(cleanup), false);
+        loop {
+            tokio::select! {
+                biased;
+                kind = self.next() => if kind == SignalKind::hangup() { is_hung_up = true } else { return None },
+                outcome = &mut cleanup => return (!is_hung_up).then_some(outcome),
+            }
         }
     }
 
@@ -161,5 +175,26 @@ impl Drop for StderrProgress {
         if self.is_shown {
             self.show("");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{self, getpid, kill_process};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hangup_during_a_cleanup_is_reported_after_it() {
+        let [mut signals, mut witness] =
+            [(); 2].map(|()| Signals::listen([SignalKind::hangup()]).expect("a handler"));
+        let mut is_finished = false;
+        let cleanup = async {
+            kill_process(getpid(), process::Signal::HUP).expect("sent");
+            witness.next().await;
+            tokio::task::yield_now().await;
+            is_finished = true;
+        };
+        assert_eq!((signals.clean_up(cleanup).await, is_finished), (None, true));
     }
 }

@@ -60,8 +60,7 @@ async fn finish(
     let outcome = signals.unless_received(Box::pin(parts)).await.unwrap_or(Err(Failure::Interrupted));
     let outcome = outcome.and_then(|reports| report::print(&reports, format.output()));
     let Some(removal) = removal else { return outcome };
-    signals.ignore_hangups();
-    signals.unless_received(Box::pin(removal)).await.unwrap_or(Err(Failure::Interrupted)).and(outcome)
+    signals.clean_up(Box::pin(removal)).await.unwrap_or(Err(Failure::Interrupted)).and(outcome)
 }
 
 /// Returns a client for the measured cluster. Starts a temporary cluster first if `nodes` is set.

@@ -4,12 +4,16 @@ mod banner;
 pub(crate) mod child;
 pub(crate) mod layout;
 
+use std::convert::Infallible;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clusterkit_api::cluster::Topology;
 use clusterkit_api::text::counted;
 use clusterkit_client::{Admin, Error};
+use futures_util::future::join;
+use tokio::time::timeout;
 
 use self::banner::FormedCluster;
 use self::child::ClusterOptions;
@@ -18,7 +22,7 @@ use crate::cli::Dev;
 use crate::commands::get_request;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, STARTS_MAX, count_alive, is_whole};
-use crate::terminal::{self, Signals};
+use crate::terminal::{Signals, print_async};
 
 /// Maximum number of nodes of a test cluster.
 pub(crate) const NODES_MAX: u32 = 9;
@@ -30,6 +34,8 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of an orderly stop. After that, the processes are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time that a stop waits to print its notice.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the cluster until Ctrl-C.
 pub(crate) async fn run(options: &Dev) -> Result {
@@ -39,7 +45,6 @@ pub(crate) async fn run(options: &Dev) -> Result {
     let count = ClusterDir::open(data)?.prepare(options.nodes)?;
     let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
     let Some(cluster) = start(data, FIRST_PUBLIC, &options, &mut signals).await? else { return Ok(()) };
-    terminal::print(&banner::next_steps(&cluster.pids()))?;
     supervise(cluster, &mut signals).await
 }
 
@@ -51,7 +56,9 @@ pub(crate) async fn start(
     options: &ClusterOptions,
     signals: &mut Signals,
 ) -> Result<Option<LocalCluster>> {
-    terminal::print(&format!("   starting {} on this machine", counted(options.count, "node")))?;
+    let announcement = print_async(format!("   starting {} on this machine", counted(options.count, "node")));
+    let Some(announced) = signals.unless_received(announcement).await else { return Ok(None) };
+    announced?;
     let mut starts = 1;
     loop {
         let begun = Instant::now();
@@ -63,8 +70,10 @@ pub(crate) async fn start(
             _ = signals.next() => Ok(None),
         };
         if let Ok(Some(formed)) = &formed {
-            terminal::print(&banner::addresses(&cluster.home, &cluster.pids(), formed))?;
-            return Ok(Some(cluster));
+            let addresses = print_async(banner::addresses(&cluster.home, &cluster.pids(), formed));
+            if signals.unless_received(addresses).await.transpose()?.is_some() {
+                return Ok(Some(cluster));
+            }
         }
         // After this, no process writes to the directories.
         cluster.kill_all().await?;
@@ -78,23 +87,23 @@ pub(crate) async fn start(
     }
 }
 
-/// Reports each node that ends. Returns only after a signal, because the user may have started ended nodes again.
+/// Runs the cluster until a signal arrives, even without nodes, because the user may have started ended nodes again.
 async fn supervise(mut cluster: LocalCluster, signals: &mut Signals) -> Result {
-    loop {
-        tokio::select! {
-            (node, status) = cluster.next_end() => {
-                terminal::print(&format!("   {}", node.exit_report(&status)))?;
-                let again = &node.again;
-                terminal::print(&format!("   to start it again, in another terminal:\n   {again}"))?;
-            }
-            _ = signals.next() => break,
-        }
-    }
-    // The terminal may have been closed.
-    drop(terminal::print(&format!("\n   stopping {}", counted(cluster.running().len(), "node"))));
-    signals.ignore_hangups();
-    signals.unless_received(tokio::time::timeout(STOP_TIMEOUT, cluster.stop_all())).await;
+    signals.unless_received(report_ended_nodes(&mut cluster)).await.transpose()?;
+    // The terminal may be closed or blocked.
+    let notice = print_async(format!("\n   stopping {}", counted(cluster.running().len(), "node")));
+    signals.clean_up(join(timeout(NOTICE_TIMEOUT, notice), timeout(STOP_TIMEOUT, cluster.stop_all()))).await;
     cluster.kill_all().await
+}
+
+/// Prints the next steps, and then reports each node that ends. Returns only if the output fails.
+async fn report_ended_nodes(cluster: &mut LocalCluster) -> io::Result<Infallible> {
+    print_async(banner::next_steps(&cluster.pids())).await?;
+    loop {
+        let (node, status) = cluster.next_end().await;
+        let (report, again) = (node.exit_report(&status), &node.again);
+        print_async(format!("   {report}\n   to start it again, in another terminal:\n   {again}")).await?;
+    }
 }
 
 async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<FormedCluster> {

@@ -7,7 +7,9 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::harness::{DEADLINE, Running, clusterkit, eventually, is_running, run, signal, with_sighup};
+use crate::harness::{
+    DEADLINE, Running, blocked_after, clusterkit, eventually, is_running, run, signal, with_sighup,
+};
 
 const LAST_LINE: &str = "Ctrl-C stops";
 /// Value of `CK_CONFIG`, which `clusterkit dev` must ignore.
@@ -138,6 +140,15 @@ fn a_closed_terminal_stops_the_nodes_in_order() {
     assert_eq!(dev.hang_up().code(), Some(0), "{}", dev.stderr());
     let log = std::fs::read_to_string(data.join("node-1.log")).expect("read");
     assert!(log.contains("stopped"), "{log}");
+}
+
+#[test]
+fn sigterm_stops_the_cluster_although_the_output_blocks() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut command = clusterkit(&["dev", "--nodes", "1"]);
+    command.env("TMPDIR", home.path());
+    let (mut dev, _reader) = blocked_after(command, home.path(), LAST_LINE);
+    assert_eq!(dev.terminate().code(), Some(0), "{}", dev.stderr());
 }
 
 #[test]
