@@ -197,8 +197,8 @@ fn recover(dir: &SegmentDir, segment_bytes: u64, files: &Files) -> Result<(Share
     // off there may have freed older segments, so an older table has to be used. Each round uses an older
     // one.
     loop {
-        let (base, sources) = expected_segments(dir, &segments, base_max)?;
-        let found = FoundLog::read(dir, sources, noted)?;
+        let ExpectedLog { base, sources, synced_end } = expected_segments(dir, &segments, base_max)?;
+        let found = FoundLog::read(dir, sources, noted.max(synced_end))?;
         let cut_in = found.sources[found.at].id;
         if cut_in >= base {
             return found.into_log(dir.clone(), segment_bytes, mark, files);
@@ -207,13 +207,21 @@ fn recover(dir: &SegmentDir, segment_bytes: u64, files: &Files) -> Result<(Share
     }
 }
 
-/// Returns the segments that should exist, and the segment whose table says so: the newest readable one up to
-/// `base_max`.
+/// The segments that should exist.
+struct ExpectedLog {
+    /// The segment whose table lists the earlier segments.
+    base: SegmentId,
+    sources: Vec<ExpectedSegment>,
+    /// Entries below this number were synced, as the removal of segments proves.
+    synced_end: u64,
+}
+
+/// Returns the segments that should exist according to the newest readable table up to `base_max`.
 fn expected_segments(
     dir: &SegmentDir,
     segments: &[Segment],
     base_max: SegmentId,
-) -> Result<(SegmentId, Vec<ExpectedSegment>), OpenError> {
+) -> Result<ExpectedLog, OpenError> {
     let source = |segment: &Segment| ExpectedSegment { id: segment.id, segment: Some(segment.clone()) };
     let all: Vec<ExpectedSegment> = segments.iter().map(source).collect();
     let (base_at, table) = newest_table(&all, base_max)?
@@ -222,14 +230,12 @@ fn expected_segments(
     let listed: BTreeSet<SegmentId> = table.segments.into_iter().collect();
     let found: BTreeSet<SegmentId> = all.iter().map(|source| source.id).collect();
     let mut gone: BTreeSet<SegmentId> = listed.difference(&found).copied().collect();
-    if !gone.is_empty() {
-        forget_freed(&all, base_at, &mut gone)?;
-    }
+    let synced_end = if gone.is_empty() { 0 } else { forget_freed(&all, base_at, &mut gone)? };
     let kept = all.into_iter().filter(|source| listed.contains(&source.id) || source.id > base);
     let lost = gone.into_iter().map(|id| ExpectedSegment { id, segment: None });
     let mut sources: Vec<ExpectedSegment> = kept.chain(lost).collect();
     sources.sort_by_key(|source| source.id);
-    Ok((base, sources))
+    Ok(ExpectedLog { base, sources, synced_end })
 }
 
 /// Returns the newest table in segments up to `base_max`, and the index of its segment.
@@ -257,21 +263,23 @@ fn unreadable(error: &DiskError) -> OpenError {
 }
 
 /// Removes freed segments from `gone`. If any entry says that a segment was freed, the missing file is
-/// expected: the entry was durable before the file was removed.
+/// expected: the entry was durable before the file was removed. Returns the number after the last such entry, or 0.
 fn forget_freed(
     all: &[ExpectedSegment],
     base: usize,
     gone: &mut BTreeSet<SegmentId>,
-) -> Result<(), DiskError> {
-    let mut reader = EntryReader::new(all, base);
+) -> Result<u64, DiskError> {
+    let (mut reader, mut synced_end) = (EntryReader::new(all, base), 0);
     loop {
         let header = match reader.step()? {
-            ReadStep::End(_) => return Ok(()),
+            ReadStep::End(_) => return Ok(synced_end),
             ReadStep::Entry(found) => Some(found.header),
             ReadStep::Gap(gap) => gap.header,
         };
-        if let Some(free) = header.filter(|header| header.kind == EntryKind::Free) {
-            gone.retain(|id| u64::from(id.0) != free.offset);
+        if let Some(free) = header.filter(|header| header.kind == EntryKind::Free)
+            && u32::try_from(free.offset).is_ok_and(|id| gone.remove(&SegmentId(id)))
+        {
+            synced_end = free.number + 1;
         }
     }
 }

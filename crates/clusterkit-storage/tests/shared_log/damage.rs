@@ -707,6 +707,35 @@ fn a_flipped_bit_in_an_entry_that_frees_a_segment_affects_no_stream() {
 }
 
 #[test]
+fn a_removed_segment_proves_that_the_entries_which_freed_it_were_synced() {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    [1, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
+    append(&mut log, 1, 1);
+    fill_segments(&mut log, 2);
+    log.set_note(StreamId(1), b"note").unwrap();
+    fill_segments(&mut log, 3);
+    let end = log.stream(StreamId(9)).unwrap().records.end;
+    log.release(StreamId(9), end).unwrap();
+    log.sync().unwrap();
+    log.sync().unwrap();
+    log.prepare_next().unwrap();
+    let expected = contents(&log);
+    // The crash loses the mark, and no later entry exists.
+    disk.crash_clean();
+    let segment = active(&disk);
+    let [free] = free_entries(&bytes(&disk, &segment))[..] else { panic!("one segment was freed") };
+    disk.flip_bit(&segment, free, 0).unwrap();
+
+    for opening in 0..2 {
+        let (log, recovery) = open(&disk).unwrap();
+        assert_eq!((recovery.torn, recovery.damage.unwrap().streams), (None, vec![]), "opening {opening}");
+        assert_eq!(contents(&log), expected);
+        log.close().unwrap();
+    }
+}
+
+#[test]
 fn a_log_without_its_format_is_not_a_new_log() {
     let (disk, _) = closed();
     disk.remove(&Path::new(DIR).join("format")).unwrap();
