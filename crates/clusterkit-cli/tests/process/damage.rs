@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use crate::harness::{NodePlan, Running, eventually, plans};
-use crate::http::{ask, serves, try_ask};
+use crate::http::{ask, serves, single, try_ask};
 
 /// Default number of rounds for each kind of damage. `CLUSTERKIT_DAMAGE_ROUNDS` overrides it.
 const ROUNDS_DEFAULT: u64 = 1;
@@ -260,4 +260,25 @@ fn a_missing_log_segment_is_repaired() {
         }
         eventually("the log has two segments", || (Part::Log.files(&world.plans[0]).len() > 1).then_some(()));
     });
+}
+
+#[test]
+fn a_node_stops_instead_of_writing_to_a_log_that_was_removed_or_replaced() {
+    for is_replaced in [false, true] {
+        let home = tempfile::tempdir().expect("a directory");
+        let (plan, mut node) = single(&home);
+        for segment in Part::Log.files(&plan) {
+            let moved = home.path().join("moved");
+            fs::rename(&segment, &moved).expect("moved");
+            if is_replaced {
+                fs::copy(moved, segment).expect("copied");
+            }
+        }
+        let status = eventually("the end of the node", || {
+            drop(try_ask(&plan.http, "PUT", "/v1/kv/k", &[], "value"));
+            node.ended()
+        });
+        let error = node.stderr();
+        assert!(!status.success() && error.contains("no longer in the data directory"), "{status}: {error}");
+    }
 }

@@ -74,6 +74,12 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
     /// Like [`DiskFile::sync_data`], but also syncs the file's other metadata.
     fn sync_all(&self) -> Result<(), DiskError>;
+
+    /// Fails if `path` no longer names this file, because another program has removed or replaced the file or a
+    /// directory above it. The default, for disks that no other program can change, never fails.
+    fn check_path(&self, _path: &Path) -> Result<(), DiskError> {
+        Ok(())
+    }
 }
 
 /// Access mode for opening a file.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -123,6 +123,17 @@ impl DiskFile for RealFile {
 
     fn sync_all(&self) -> Result<(), DiskError> {
         self.file.sync_all().map_err(failed(Operation::Sync, &self.path))
+    }
+
+    fn check_path(&self, path: &Path) -> Result<(), DiskError> {
+        let check = || {
+            let (open, named) = (self.file.metadata()?, fs::metadata(path)?);
+            if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
+                return Err(io::Error::other("another file has taken its place"));
+            }
+            Ok(())
+        };
+        check().map_err(failed(Operation::Exists, path))
     }
 }
 

@@ -36,6 +36,12 @@ impl SharedLog {
         Ok(())
     }
 
+    /// Fails if the segment that receives new entries was removed or replaced. Syncs of such a file still succeed, but
+    /// the next opening doesn't find their entries.
+    pub fn check_path(&self) -> Result<(), DiskError> {
+        self.active.file.check_path(&self.active.path)
+    }
+
     pub(super) fn write_durably(&mut self) -> Result<(), DiskError> {
         self.flush()?;
         for file in self.unsynced.drain(..) {
