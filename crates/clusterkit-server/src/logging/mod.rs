@@ -19,6 +19,8 @@ use self::queue::LogQueue;
 
 /// Maximum time that [`flush`] waits for the reader of the log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two attempts to write to a non-blocking output that is full.
+const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 static QUEUE: LazyLock<LogQueue> = LazyLock::new(LogQueue::default);
 
@@ -109,7 +111,27 @@ fn spawn_writer(mut out: impl Write + Send + 'static) -> io::Result<()> {
 /// Writes each line with a call of its own. A pipe keeps only writes up to `PIPE_BUF` in one piece (see `pipe(7)`), and other
 /// processes may write to the same pipe.
 fn write_lines(out: &mut impl Write, lines: &[u8]) -> io::Result<()> {
-    lines.split_inclusive(|byte| *byte == b'\n').try_for_each(|line| out.write_all(line))
+    for mut line in lines.split_inclusive(|byte| *byte == b'\n') {
+        while !line.is_empty() {
+            match when_writable(|| out.write(line))? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => line = &line[count..],
+            }
+        }
+    }
+    when_writable(|| out.flush())
+}
+
+/// Repeats a write until the output has room. Any process that shares a pipe can make it non-blocking.
+fn when_writable<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match write() {
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                std::thread::sleep(WRITE_RETRY_PAUSE);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Converts one part of the log level to directives of the filter.
@@ -181,6 +203,32 @@ mod tests {
         let mut writes = Writes(Vec::new());
         write_lines(&mut writes, b"a\nb\n").expect("written");
         assert_eq!(writes.0, [b"a\n", b"b\n"]);
+    }
+
+    #[test]
+    fn a_non_blocking_output_that_is_full_loses_no_lines() {
+        /// Refuses every other write, and otherwise takes two bytes.
+        struct SlowPipe {
+            bytes: Vec<u8>,
+            is_full: bool,
+        }
+        impl Write for SlowPipe {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.is_full = !self.is_full;
+                if self.is_full {
+                    return Err(io::ErrorKind::WouldBlock.into());
+                }
+                self.bytes.write(&bytes[..bytes.len().min(2)])
+            }
+
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        // Standard output has such a buffer.
+        let mut out = io::LineWriter::new(SlowPipe { bytes: Vec::new(), is_full: false });
+        write_lines(&mut out, b"first\nsecond\n").expect("written");
+        assert_eq!(out.get_ref().bytes, b"first\nsecond\n");
     }
 
     #[test]
