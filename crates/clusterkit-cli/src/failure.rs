@@ -96,6 +96,11 @@ pub(crate) enum Failure {
         "cannot start a node: {0}; check the executable, the data directory, and the limits of processes and open files"
     )]
     Spawn(io::Error),
+    /// The command of a worker could not be started.
+    #[error(
+        "cannot run sh: {0}; check PATH and the limits of processes and open files, or lower --concurrency"
+    )]
+    Shell(io::Error),
     /// A node of a test cluster ended too early.
     #[error("{exit_report}")]
     NodeEnded { exit_report: String },

@@ -68,6 +68,8 @@ impl Signals {
     /// Listens for the signals that end a command with child processes: Ctrl-C, SIGTERM and SIGHUP. Under `nohup`, SIGHUP
     /// stays ignored.
     pub(crate) fn listen_for_stop() -> io::Result<Self> {
+        // If SIGCHLD is inherited as ignored, the kernel discards the exit statuses of children. The handler outlives its receiver.
+        drop(signal(SignalKind::child())?);
         let hangup = Some(SignalKind::hangup()).filter(|kind| !may_be_ignored(*kind));
         Self::listen([SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup))
     }

@@ -301,8 +301,13 @@ impl NodePlan {
 
 /// Like [`clusterkit`], but sets whether the command ignores SIGHUP, as under `nohup`. Otherwise it would inherit that.
 pub(crate) fn with_sighup(is_ignored: bool, args: &[&str]) -> Command {
+    through_env(if is_ignored { "--ignore-signal=HUP" } else { "--default-signal=HUP" }, args)
+}
+
+/// Like [`clusterkit`], but runs the command through `env` with an option.
+pub(crate) fn through_env(option: &str, args: &[&str]) -> Command {
     let (inner, mut command) = (clusterkit(args), Command::new("env"));
-    command.arg(if is_ignored { "--ignore-signal=HUP" } else { "--default-signal=HUP" });
+    command.arg(option);
     for (name, value) in inner.get_envs() {
         match value {
             Some(value) => command.env(name, value),

@@ -25,7 +25,8 @@ use tonic::codegen::http;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::{
-    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, full_socket, plans, signal, with_sighup,
+    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, full_socket, plans, signal, through_env,
+    with_sighup,
 };
 use crate::http::{Reply, ask, serves, single};
 
@@ -379,6 +380,39 @@ fn a_worker_continues_after_a_warning_that_nobody_reads() {
     assert_eq!(plan.ask(&["queue", "purge", "q", "--yes"]).code, Some(0));
     enqueue(2);
     worker.wait_for("started 2");
+}
+
+#[test]
+fn a_worker_acknowledges_jobs_although_it_inherits_an_ignored_sigchld() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({ "payload": 1 }));
+    let args = ["queue", "worker", "q", "--exec", "echo done", "--url", &plan.http];
+    let mut worker = Running::start(through_env("--ignore-signal=CHLD", &args), home.path(), "worker");
+    worker.wait_for("done");
+    assert_eq!(worker.terminate().code(), Some(0), "{}", worker.stderr());
+    assert_eq!(fine(&plan.http, "GET", "/v1/queues/q", &Value::Null)["totals"]["acked"], 1);
+}
+
+#[test]
+fn a_worker_that_cannot_run_commands_stops_instead_of_failing_all_jobs() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for number in 0..10 {
+        fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({ "payload": number }));
+    }
+    let shell = home.path().join("sh");
+    let script = format!("/bin/rm '{}'", shell.display());
+    let failed_attempts = || {
+        let mut command = clusterkit(&["queue", "worker", "q", "--concurrency", "1", "--exec", &script]);
+        command.args(["--url", &plan.http]).env("PATH", home.path());
+        finish(command).assert_refused(1, "cannot run sh");
+        fine(&plan.http, "GET", "/v1/queues/q", &Value::Null)["totals"]["nacked"].clone()
+    };
+    assert_eq!(failed_attempts(), 0);
+    // The first job removes the shell.
+    std::os::unix::fs::symlink("/bin/sh", &shell).expect("a link");
+    assert_eq!(failed_attempts(), 1);
 }
 
 #[test]

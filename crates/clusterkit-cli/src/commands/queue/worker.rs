@@ -1,5 +1,6 @@
 //! `clusterkit queue worker`: runs a shell command for each job.
 
+use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use clusterkit_client::{Client, Job, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{KvRemote, Worker};
@@ -17,6 +19,8 @@ use crate::terminal::Signals;
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     clusterkit_server::logging::start_warnings().map_err(Failure::Runtime)?;
     let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
+    // Without a shell, every job would lose an attempt.
+    Command::new("sh").args(["-c", ":"]).status().await.map_err(Failure::Shell)?;
     let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;
     let client = Client::connect([url], credentials).await.map_err(Failure::Load)?;
     let queue = client.queue(options.queue.as_str())?;
@@ -26,14 +30,22 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     };
     let settings =
         WorkerOptions::default().concurrency(options.concurrency.into()).visibility(options.visibility.0);
-    let handler = move |job| run(options.exec.clone(), options.queue.to_string(), job);
-    let stopped = async { _ = signals.next().await };
-    queue.worker(settings, handler).run_until(stopped).await.map_err(Failure::Load)
+    let (spawn_errors, mut first_error) = mpsc::channel(1);
+    let handler = move |job| run(options.exec.clone(), options.queue.to_string(), job, spawn_errors.clone());
+    let mut spawn_error = None;
+    let stopped = async { spawn_error = signals.unless_received(first_error.recv()).await.flatten() };
+    queue.worker(settings, handler).run_until(stopped).await.map_err(Failure::Load)?;
+    spawn_error.map_or(Ok(()), |error| Err(Failure::Shell(error)))
 }
 
 /// Runs the command for a job. If the lease is lost, the future is dropped, which kills all processes of the
-/// command.
-async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
+/// command. An error in `spawn_errors` stops the worker, which would otherwise use up the attempts of all jobs.
+async fn run(
+    command: String,
+    queue: String,
+    job: Job,
+    spawn_errors: mpsc::Sender<io::Error>,
+) -> Result<(), String> {
     let values = [queue, job.id.to_string(), job.tries.to_string(), job.lease.to_string()];
     let mut child = Command::new("sh")
         .arg("-c")
@@ -44,7 +56,11 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
         // Ctrl-C must reach only the worker, so that the command can finish.
         .process_group(0)
         .spawn()
-        .map_err(|error| format!("cannot run sh: {error}; check that sh is in PATH"))?;
+        .map_err(|error| {
+            let reason = format!("the worker cannot run sh: {error}");
+            drop(spawn_errors.try_send(error));
+            reason
+        })?;
     let mut group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
     let mut input = child.stdin.take().expect("the pipe was requested");
     let errors = child.stderr.take().expect("the pipe was requested");
