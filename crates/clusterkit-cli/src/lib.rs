@@ -106,7 +106,8 @@ fn unhandled_signals(command: &Command) -> Vec<SignalKind> {
         | Command::Dev(_)
         | Command::Queue(RemoteCommand { command: Queue::Worker(_), .. })
         | Command::Serve(_)
-        | Command::Sidecar(_) => Vec::new(),
+        | Command::Sidecar(_)
+        | Command::Top(_) => Vec::new(),
         Command::Kv(RemoteCommand { command: Kv::Export(_) | Kv::Import { .. } | Kv::Watch(_), .. })
         | Command::Node(RemoteCommand { command: Node::Drain(_), .. }) => vec![SignalKind::terminate()],
         _ => vec![SignalKind::interrupt(), SignalKind::terminate()],

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{admin, events, get_request, status, table};
 use crate::cli::Endpoint;
 use crate::failure::{Failure, Result};
+use crate::local_cluster::unless_interrupted;
 use crate::terminal;
 
 /// Time between two updates.
@@ -37,7 +38,7 @@ struct Snapshot {
 }
 
 pub(crate) async fn run(endpoint: &Endpoint) -> Result {
-    show(admin(endpoint)?).await
+    unless_interrupted(show(admin(endpoint)?)).await
 }
 
 /// Shows the dashboard until the user quits. If the node of `admin` fails, another node continues.
