@@ -180,6 +180,8 @@ impl Contexts {
     /// Changes the file. Other commands that change it wait meanwhile, so `change` must not wait for input.
     fn update<T>(change: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let file = file().ok_or(Failure::NoHome)?;
+        // Replaces the target of a symbolic link, not the link.
+        let file = fs::canonicalize(&file).unwrap_or(file);
         let directory = file.parent().expect("the file is in a directory");
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
         let lock = created.and_then(|()| fs::File::open(directory)).map_err(Failure::file("write", &file))?;

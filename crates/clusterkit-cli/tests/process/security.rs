@@ -244,6 +244,19 @@ fn concurrent_commands_lose_no_context() {
 }
 
 #[test]
+fn a_linked_file_of_contexts_stays_a_link() {
+    let home = tempfile::tempdir().expect("a directory");
+    let target = home.path().join("target.toml");
+    fs::write(&target, "").expect("a file");
+    fs::create_dir(home.path().join("clusterkit")).expect("a directory");
+    std::os::unix::fs::symlink(&target, home.path().join("clusterkit/contexts.toml")).expect("a link");
+    let mut command = clusterkit(&["context", "add", "added", "--url", "http://127.0.0.1:1"]);
+    command.env("XDG_CONFIG_HOME", home.path());
+    assert_eq!(finish(command).code, Some(0));
+    assert!(fs::read_to_string(target).expect("read").contains("added"));
+}
+
+#[test]
 fn the_token_of_the_current_context_is_private_and_not_sent_to_another_url() {
     let cluster = SecureCluster::start(1);
     let (home, url) = (cluster.home.path(), format!("https://{}", cluster.plans[0].http));
