@@ -97,9 +97,7 @@ pub(crate) enum Failure {
     )]
     Spawn(io::Error),
     /// The command of a worker could not be started.
-    #[error(
-        "cannot run sh: {0}; check PATH and the limits of processes and open files, or lower --concurrency"
-    )]
+    #[error("cannot run sh: {0}; check PATH and the limits of processes and open files")]
     Shell(io::Error),
     /// A node of a test cluster ended too early.
     #[error("{exit_report}")]

@@ -416,6 +416,32 @@ fn a_worker_that_cannot_run_commands_stops_instead_of_failing_all_jobs() {
 }
 
 #[test]
+fn a_job_that_cannot_start_waits_for_the_running_commands() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let enqueue = || fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({ "payload": 1 }));
+    let (shell, fifo) = (home.path().join("sh"), home.path().join("fifo"));
+    let link_shell = || std::os::unix::fs::symlink("/bin/sh", &shell).expect("a link");
+    link_shell();
+    // The first job runs until the test writes to the FIFO.
+    let script =
+        format!("PATH=/bin:/usr/bin; mkfifo '{0}' || exit 0; echo started; cat '{0}'", fifo.display());
+    let mut command = clusterkit(&["queue", "worker", "q", "--concurrency", "2", "--exec", &script]);
+    command.args(["--url", &plan.http]).env("PATH", home.path());
+    let mut worker = Running::start(command, home.path(), "worker");
+    enqueue();
+    worker.wait_for("started");
+
+    fs::remove_file(&shell).expect("removed");
+    enqueue();
+    eventually("the warning", || worker.stderr().contains("a job waits for other commands").then_some(()));
+    link_shell();
+    fs::write(fifo, "").expect("the command reads the other end");
+    assert_eq!(worker.terminate().code(), Some(0), "{}", worker.stderr());
+    assert_eq!(fine(&plan.http, "GET", "/v1/queues/q", &Value::Null)["totals"]["acked"], 2);
+}
+
+#[test]
 fn a_worker_finishes_its_jobs_after_sighup() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

@@ -7,9 +7,10 @@ use std::time::Duration;
 use clusterkit_client::{Client, Job, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{ChildStderr, Command};
+use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::cli::{KvRemote, Worker};
 use crate::config::environment;
@@ -30,8 +31,9 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     };
     let settings =
         WorkerOptions::default().concurrency(options.concurrency.into()).visibility(options.visibility.0);
-    let (spawn_errors, mut first_error) = mpsc::channel(1);
-    let handler = move |job| run(options.exec.clone(), options.queue.to_string(), job, spawn_errors.clone());
+    let (errors, mut first_error) = mpsc::channel(1);
+    let spawner = Spawner { running: TaskTracker::new(), errors };
+    let handler = move |job| run(options.exec.clone(), options.queue.to_string(), job, spawner.clone());
     let mut spawn_error = None;
     let stopped = async { spawn_error = signals.unless_received(first_error.recv()).await.flatten() };
     queue.worker(settings, handler).run_until(stopped).await.map_err(Failure::Load)?;
@@ -39,28 +41,19 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
 }
 
 /// Runs the command for a job. If the lease is lost, the future is dropped, which kills all processes of the
-/// command. An error in `spawn_errors` stops the worker, which would otherwise use up the attempts of all jobs.
-async fn run(
-    command: String,
-    queue: String,
-    job: Job,
-    spawn_errors: mpsc::Sender<io::Error>,
-) -> Result<(), String> {
+/// command.
+async fn run(script: String, queue: String, job: Job, spawner: Spawner) -> Result<(), String> {
     let values = [queue, job.id.to_string(), job.tries.to_string(), job.lease.to_string()];
-    let mut child = Command::new("sh")
+    let mut command = Command::new("sh");
+    command
         .arg("-c")
-        .arg(&command)
+        .arg(&script)
         .envs(environment::JOB.into_iter().zip(values))
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         // Ctrl-C must reach only the worker, so that the command can finish.
-        .process_group(0)
-        .spawn()
-        .map_err(|error| {
-            let reason = format!("the worker cannot run sh: {error}");
-            drop(spawn_errors.try_send(error));
-            reason
-        })?;
+        .process_group(0);
+    let (mut child, _running) = spawner.spawn(&mut command).await?;
     let mut group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
     let mut input = child.stdin.take().expect("the pipe was requested");
     let errors = child.stderr.take().expect("the pipe was requested");
@@ -87,6 +80,41 @@ async fn run(
     Err(last.map_or_else(|| status.to_string(), |line| format!("{line} ({status})")))
 }
 
+/// Starts the commands of a worker. A command that can't start must not cost every job an attempt.
+#[derive(Clone)]
+struct Spawner {
+    running: TaskTracker,
+    /// The first error stops the worker.
+    errors: mpsc::Sender<io::Error>,
+}
+
+impl Spawner {
+    /// Starts a command, which counts as running until the token is dropped. Repeats a failed start while other commands
+    /// are running, because their end frees processes and open files.
+    async fn spawn(&self, command: &mut Command) -> Result<(Child, TaskTrackerToken), String> {
+        let mut has_warned = false;
+        loop {
+            let was_idle = self.running.is_empty();
+            match command.spawn() {
+                Ok(child) => return Ok((child, self.running.token())),
+                Err(error) if was_idle && self.running.is_empty() => {
+                    let reason = format!("the worker cannot run sh: {error}");
+                    drop(self.errors.try_send(error));
+                    return Err(reason);
+                }
+                Err(error) if !has_warned => {
+                    tracing::warn!(%error, "a job waits for other commands to end; raise the limits of processes and open files, or lower --concurrency");
+                    has_warned = true;
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(SPAWN_RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Time between two attempts to start a command.
+const SPAWN_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time for the last output of a command to become readable.
 const STDERR_DRAIN_TIME: Duration = Duration::from_millis(20);
 /// Maximum number of bytes that are read after that time: the largest capacity of a pipe.
