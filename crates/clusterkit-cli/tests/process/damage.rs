@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use crate::harness::{NodePlan, Running, eventually, plans};
+use crate::harness::{NodePlan, Running, clusterkit, eventually, plans};
 use crate::http::{ask, serves, single, try_ask};
 
 /// Default number of rounds for each kind of damage. `CLUSTERKIT_DAMAGE_ROUNDS` overrides it.
@@ -263,22 +263,18 @@ fn a_missing_log_segment_is_repaired() {
 }
 
 #[test]
-fn a_node_stops_instead_of_writing_to_a_log_that_was_removed_or_replaced() {
-    for is_replaced in [false, true] {
+fn a_node_stops_instead_of_acknowledging_a_write_to_a_removed_log() {
+    for (log, write) in [
+        ("partitions/log", ["kv", "put", "k", "v"].as_slice()),
+        ("raft", &["role", "set", "r", "--allow", "*:*:read"]),
+    ] {
         let home = tempfile::tempdir().expect("a directory");
         let (plan, mut node) = single(&home);
-        for segment in Part::Log.files(&plan) {
-            let moved = home.path().join("moved");
-            fs::rename(&segment, &moved).expect("moved");
-            if is_replaced {
-                fs::copy(moved, segment).expect("copied");
-            }
-        }
-        let status = eventually("the end of the node", || {
-            drop(try_ask(&plan.http, "PUT", "/v1/kv/k", &[], "value"));
-            node.ended()
-        });
-        let error = node.stderr();
-        assert!(!status.success() && error.contains("no longer in the data directory"), "{status}: {error}");
+        fs::rename(plan.dir.join(log), home.path().join("moved")).expect("moved");
+        let mut writer =
+            Running::start(clusterkit(&[write, &["--url", &plan.http]].concat()), home.path(), "writer");
+        let (status, error) = (node.wait(), node.stderr());
+        assert!(!status.success() && error.contains("removed or replaced"), "{log}: {status}: {error}");
+        assert!(!writer.wait().success(), "{log}");
     }
 }

@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
+use std::time::Instant;
 
 use rustix::fs::{Mode, OFlags, open};
 use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::harness::{NodePlan, Running, clusterkit, signal};
+use crate::harness::{DEADLINE, NodePlan, Running, clusterkit, signal};
 use crate::http::single;
 
 /// Ends each frame.
@@ -32,8 +33,9 @@ fn dashboard(node: &NodePlan, home: &Path) -> (Running, BufReader<File>) {
 
 /// Reads up to an escape sequence that ends with `l`.
 fn read_up_to(screen: &mut impl BufRead, sequence: &[u8]) {
-    let mut output = Vec::new();
+    let (mut output, begun) = (Vec::new(), Instant::now());
     while !output.ends_with(sequence) {
+        assert!(begun.elapsed() < DEADLINE, "no {sequence:?} in {output:?}");
         assert_ne!(screen.read_until(b'l', &mut output).expect("more output"), 0);
     }
 }

@@ -40,8 +40,6 @@ pub(crate) const BACKGROUND_TASKS_MAX: usize = 1_024;
 /// Maximum time between two checkpoints of the states. After a restart, the records since the last checkpoint
 /// are applied again. Each checkpoint costs three syncs per changed file, and delays writes.
 pub(crate) const CHECKPOINT_PAUSE: Duration = Duration::from_secs(5);
-/// Maximum time for which changes are reported as durable without a check that the log is still in its directory.
-pub(crate) const PATH_CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Size of the records that are appended to the log before an early checkpoint, in bytes.
 pub(crate) const CHECKPOINT_BYTES: u64 = 64 << 20;
 /// [`CHECKPOINT_BYTES`] while disk space is short: the free space doesn't yet show the data that is still to be written.

@@ -22,7 +22,7 @@ use super::codec::{StreamMetadata, decode_record, encode_record, versioned};
 use super::disk_space::SpaceLevel;
 use super::limits::{
     CHECKPOINT_BYTES, CHECKPOINT_BYTES_SCARCE, COMPACT_BYTES, COMPACT_SEGMENTS, KEPT_SEGMENTS,
-    KEPT_SEGMENTS_MIN, PATH_CHECK_PAUSE, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_EVICT, TAILS_SEGMENTS_MAX,
+    KEPT_SEGMENTS_MIN, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_EVICT, TAILS_SEGMENTS_MAX,
 };
 use super::shared::{Shared, state_of};
 use super::snapshot::{InstallFailed, Installation, InstalledSnapshot};
@@ -140,8 +140,6 @@ pub(crate) struct LogWorker {
     pub(super) records_kept: u64,
     /// Records that the last checkpoint kept.
     kept: RetainedRecords,
-    /// Time of the last check that the log is still in its directory.
-    path_checked_at: Option<Instant>,
     tasks: Vec<BackgroundTask>,
 }
 
@@ -186,7 +184,6 @@ impl LogWorker {
             is_upkeep_deferred: false,
             records_kept: RECORDS_KEPT,
             kept: RetainedRecords::default(),
-            path_checked_at: None,
             tasks: Vec::new(),
         }
     }
@@ -293,12 +290,7 @@ impl LogWorker {
         self.log.sync().map_err(log_failed)?;
         let durable = std::mem::take(&mut self.unsynced);
         if !durable.is_empty() {
-            let now = Instant::now();
-            self.shared.log_metrics.syncs.observe(now - begun);
-            if self.path_checked_at.is_none_or(|at| now - at >= PATH_CHECK_PAUSE) {
-                self.log.check_path().map_err(StorageError::LogMoved)?;
-                self.path_checked_at = Some(now);
-            }
+            self.shared.log_metrics.syncs.observe(begun.elapsed());
             self.shared.emit(StorageEvent::Durable(durable));
         }
         Ok(())

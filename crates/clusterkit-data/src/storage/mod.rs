@@ -171,10 +171,6 @@ pub enum StorageError {
     /// fewer partitions on this node.
     #[error("the log has no room for another partition; place fewer partitions on this node")]
     LogFull(#[source] ChangeError),
-    /// A file of the log was removed or replaced while it was open. Changes that were reported as durable since then, for at
-    /// most 100 ms, are only in the old file.
-    #[error("the open log is no longer in the data directory; move the original files back, then restart")]
-    LogMoved(#[source] DiskError),
     /// The disk failed to read a part of the log. If the error remains, the next start reports the affected replicas as damaged.
     #[error("the log cannot be read; check the disk, then restart")]
     LogUnreadable(#[source] DiskError),

@@ -126,14 +126,16 @@ impl DiskFile for RealFile {
     }
 
     fn check_path(&self, path: &Path) -> Result<(), DiskError> {
-        let check = || {
-            let (open, named) = (self.file.metadata()?, fs::metadata(path)?);
-            if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
-                return Err(io::Error::other("another file has taken its place"));
-            }
-            Ok(())
+        let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let open = self.file.metadata().map(identity).map_err(failed(Operation::Exists, path))?;
+        let source = match fs::metadata(path).map(identity) {
+            Ok(named) if named == open => return Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => error,
+            _ => io::Error::other(
+                "the file was removed or replaced while it was open; if the original still exists, move it back before the next start",
+            ),
         };
-        check().map_err(failed(Operation::Exists, path))
+        Err(DiskError::new(Operation::Exists, path, source))
     }
 }
 

@@ -191,7 +191,7 @@ pub struct SharedLog {
     number_next: u64,
     synced_end: u64,
     /// Sealed segments that are not durable yet.
-    unsynced: Vec<Arc<dyn DiskFile>>,
+    unsynced: Vec<Segment>,
     prepared: VecDeque<Segment>,
     id_next: SegmentId,
     /// Files that may be removed once the entry with this number is durable.

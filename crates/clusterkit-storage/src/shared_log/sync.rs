@@ -12,7 +12,8 @@ pub(super) const MARK_BYTES: usize = 12;
 
 impl SharedLog {
     /// Makes all earlier changes durable with one sync, or with none if they already are. After an error,
-    /// it is unknown whether the changes since the last sync are durable.
+    /// it is unknown whether the changes since the last sync are durable. Also fails if another program has removed or
+    /// replaced a segment with such changes.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.check_poisoned()?;
         if self.synced_end != self.number_next {
@@ -36,18 +37,14 @@ impl SharedLog {
         Ok(())
     }
 
-    /// Fails if the segment that receives new entries was removed or replaced. Syncs of such a file still succeed, but
-    /// the next opening doesn't find their entries.
-    pub fn check_path(&self) -> Result<(), DiskError> {
-        self.active.file.check_path(&self.active.path)
-    }
-
     pub(super) fn write_durably(&mut self) -> Result<(), DiskError> {
         self.flush()?;
-        for file in self.unsynced.drain(..) {
-            file.sync_data()?;
+        for segment in self.unsynced.iter().chain([&self.active]) {
+            segment.file.sync_data()?;
+            // The sync of a removed file succeeds, but the next opening would not find its entries.
+            segment.file.check_path(&segment.path)?;
         }
-        self.active.file.sync_data()?;
+        self.unsynced.clear();
         self.synced_end = self.number_next;
         self.write_mark()
     }

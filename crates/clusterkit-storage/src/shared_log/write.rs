@@ -157,7 +157,7 @@ impl SharedLog {
         self.stage(EntryKind::Seal, StreamId(0), u64::from(next.id.0), &[]);
         self.flush()?;
         let old = mem::replace(&mut self.active, next);
-        self.unsynced.push(old.file.clone());
+        self.unsynced.push(old.clone());
         self.sealed.insert(old.id, old);
         self.position = 0;
         self.push_table();

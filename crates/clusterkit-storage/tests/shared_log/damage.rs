@@ -2,16 +2,19 @@
 
 use std::assert_matches;
 use std::ffi::OsString;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_random::Random;
 use clusterkit_sim_disk::SimDisk;
-use clusterkit_storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation};
+use clusterkit_storage::disk::{
+    Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation, RealDisk,
+};
 use clusterkit_storage::limits::{PAGE_BYTES, SECTOR_BYTES};
 use clusterkit_storage::shared_log::{
-    ChangeError, OpenError, Options, ReadError, Recovery, SharedLog, StreamId,
+    ChangeError, LogError, OpenError, Options, ReadError, Recovery, SharedLog, StreamId,
 };
 
 use crate::model::{DIR, Streams, contents, open, options, reopen};
@@ -1148,4 +1151,24 @@ fn a_log_without_a_valid_table_reports_an_unreadable_page_instead_of_missing_seg
     let bad = BadPage { disk, path, page: PAGE_BYTES as u64 };
     let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options);
     assert_matches!(opened, Err(OpenError::Unreadable(_)));
+}
+
+#[test]
+fn a_sync_fails_if_a_segment_with_new_entries_was_removed_or_replaced() {
+    for (is_replaced, segment_count) in [(false, 1), (true, 1), (false, 2), (true, 2)] {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("log");
+        let (mut log, _) = SharedLog::open(Arc::new(RealDisk::default()), &dir, &options()).unwrap();
+        log.create(StreamId(9), 0).unwrap();
+        log.sync().unwrap();
+        let (segment, moved) = (dir.join("0000000001.seg"), home.path().join("moved"));
+        fs::rename(&segment, &moved).unwrap();
+        if is_replaced {
+            fs::copy(moved, &segment).unwrap();
+        }
+        append(&mut log, 9, 1);
+        fill_segments(&mut log, segment_count);
+        assert_matches!(log.sync(), Err(LogError::Disk(error)) if error.path == segment);
+        assert_matches!(log.sync(), Err(LogError::Poisoned));
+    }
 }
