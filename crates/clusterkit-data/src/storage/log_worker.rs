@@ -113,7 +113,7 @@ pub(crate) struct ReadTask {
 /// - `written` equals the notes in the streams;
 /// - `unsynced` has the changes that were carried out but are not durable yet;
 /// - the log of a replica is not changed while a snapshot is installed for it: later inputs wait in
-///   `installing`, in order;
+///   `installing`, in order, and none of its changes is in `waiting`;
 /// - changes are carried out in order: while one waits for disk space, those after it wait in `waiting`, too.
 ///   Their number is limited by what leaders send without a response, because this node accepts no writes
 ///   meanwhile;
@@ -226,7 +226,7 @@ impl LogWorker {
     fn handle_input(&mut self, input: LogInput) -> Result<(), StorageError> {
         let Some(input) = self.unless_installing(input) else { return Ok(()) };
         if let LogInput::Remove { key } = &input {
-            self.waiting.retain(|waiting| !matches!(waiting, LogInput::Change { key: of, .. } if of == key));
+            self.take_waiting(*key);
         }
         if !self.waiting.is_empty() && matches!(input, LogInput::Change { .. }) {
             self.waiting.push_back(input);
@@ -235,12 +235,18 @@ impl LogWorker {
         self.execute(input)
     }
 
+    /// Removes the changes of a replica that wait for disk space, and returns them in order.
+    fn take_waiting(&mut self, key: ReplicaKey) -> Vec<LogInput> {
+        let is_own = |input: &LogInput| matches!(input, LogInput::Change { key: of, .. } if *of == key);
+        let (own, others): (Vec<_>, Vec<_>) = self.waiting.drain(..).partition(is_own);
+        self.waiting.extend(others);
+        own
+    }
+
     fn try_waiting(&mut self) -> Result<(), StorageError> {
         while let Some(input) = self.waiting.pop_front() {
             let count = self.waiting.len();
-            if let Some(input) = self.unless_installing(input) {
-                self.execute(input)?;
-            }
+            self.execute(input)?;
             if self.waiting.len() > count {
                 break;
             }
@@ -389,7 +395,9 @@ impl LogWorker {
             let _ = self.shared.keep_received(key, end, received);
             return Err(error.into());
         }
-        self.installing.insert(key, Vec::new());
+        // Later changes of the replica go to `installing`, so those that wait for room have to get there first.
+        let earlier = self.take_waiting(key);
+        self.installing.insert(key, earlier);
         self.tasks.push(BackgroundTask::Install(Installation { key, op, received }));
         Ok(())
     }

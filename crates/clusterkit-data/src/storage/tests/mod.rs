@@ -143,23 +143,30 @@ impl Node {
     }
 
     /// Runs a step of the log worker, and the work that it leaves to other threads.
-    pub(super) fn log(&mut self, inputs: Vec<LogInput>) {
-        let mut inputs = Some(inputs);
-        while let Some(taken) = inputs.take() {
-            for task in self.workers.log.step(taken) {
-                match task {
-                    BackgroundTask::Checkpoint => {}
-                    BackgroundTask::Install(installation) => {
-                        let installed = self.workers.maintenance.step(vec![installation]);
-                        inputs.get_or_insert_default().extend(installed);
-                    }
-                    BackgroundTask::Read(read) => read.run(self.shared()),
-                    BackgroundTask::Upkeep(pending) => {
-                        inputs.get_or_insert_default().push(LogInput::UpkeepDone(pending.run()));
-                    }
-                }
+    pub(super) fn log(&mut self, mut inputs: Vec<LogInput>) {
+        loop {
+            let tasks = self.workers.log.step(inputs);
+            inputs = self.run(tasks);
+            if inputs.is_empty() {
+                return;
             }
         }
+    }
+
+    /// Runs work that the log worker has left to other threads. Returns the results for the log worker.
+    pub(super) fn run(&mut self, tasks: Vec<BackgroundTask>) -> Vec<LogInput> {
+        let mut results = Vec::new();
+        for task in tasks {
+            match task {
+                BackgroundTask::Checkpoint => {}
+                BackgroundTask::Install(installation) => {
+                    results.extend(self.workers.maintenance.step(vec![installation]));
+                }
+                BackgroundTask::Read(read) => read.run(self.shared()),
+                BackgroundTask::Upkeep(pending) => results.push(LogInput::UpkeepDone(pending.run())),
+            }
+        }
+        results
     }
 
     pub(super) fn change(&mut self, key: ReplicaKey, change: LogChange) -> LogInput {

@@ -194,3 +194,39 @@ fn the_log_releases_records_when_there_is_no_room_for_a_checkpoint() {
     node.maintain();
     assert!(node.events().iter().any(|event| matches!(event, StorageEvent::Released { .. })));
 }
+
+#[test]
+fn a_change_does_not_overtake_waiting_ones_during_an_installation() {
+    let disk = SimDisk::new();
+    let mut node = open_small(&disk);
+    let history = [record(1, 1, value(1))];
+    node.create(key(1));
+    node.create(key(2));
+    let end = node.receive(key(1), (&twin_of(key(9), &history), key(9)));
+    node.events();
+    let append = |first, bytes| LogChange::Append { first, records: vec![record(1, 1, value(bytes))] };
+    leave(&disk, 0);
+    for first in 0..12 {
+        node.change_now(key(2), append(first, 10_000));
+        if first == 5 {
+            node.change_now(key(1), LogChange::Install(header(key(1), &history)));
+        }
+    }
+    node.change_now(key(1), append(end, 1));
+    // The room grows until the installation begins. The changes after it still wait.
+    let (mut installations, mut inputs) = (Vec::new(), Vec::new());
+    while installations.is_empty() {
+        leave(&disk, 20 << 10);
+        let mut tasks = node.workers.log.step(inputs);
+        installations.extend(tasks.extract_if(.., |task| matches!(task, BackgroundTask::Install(_))));
+        inputs = node.run(tasks);
+    }
+    assert_eq!(node.shared().disk.space().level, SpaceLevel::Exhausted);
+    disk.set_capacity_bytes(None);
+    inputs.push(node.change(key(1), append(end + 1, 1)));
+    node.log(inputs);
+    let installed = node.run(installations);
+    node.log(installed);
+    assert_eq!(durable(&node).0.len(), 15);
+    assert_eq!(node.fetch(key(1), end..end + 2).len(), 2);
+}
