@@ -40,7 +40,7 @@ use crate::lease::Leases;
 use crate::metrics::DurationHistogram;
 use crate::security::{Directory, Tls};
 use crate::shares::FairShares;
-use crate::transport::{CallError, Target, Transport};
+use crate::transport::{CallError, NotSent, Target, Transport};
 
 /// Timeout of a request to the controller, including forwarding.
 pub(crate) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -357,7 +357,7 @@ impl Shared {
                 let join = Join { forwarded: true, ..join };
                 self.forward(&target, kind::JOIN, message::encode(&join)).await
             }
-            _ => None,
+            _ => return JoinResponse::TryAgain,
         };
         response.unwrap_or(JoinResponse::TryAgain)
     }
@@ -375,7 +375,10 @@ impl Shared {
             }
             _ => return ProposeResponse::NoController,
         };
-        response.unwrap_or(ProposeResponse::Unknown)
+        response.unwrap_or_else(|error| match error {
+            CallError::NotSent { .. } => ProposeResponse::NoController,
+            _ => ProposeResponse::Unknown,
+        })
     }
 
     /// Requests a change like [`propose`](Self::propose), and converts the response to a result. Waits for
@@ -399,18 +402,29 @@ impl Shared {
     }
 
     /// Passes a request to the controller on this node, and waits for the answer.
-    async fn ask_self<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> ControllerInput) -> Option<T> {
+    async fn ask_self<T>(
+        &self,
+        input: impl FnOnce(oneshot::Sender<T>) -> ControllerInput,
+    ) -> Result<T, CallError> {
         let (reply, response) = oneshot::channel();
-        self.controller_inbox.try_send(input(reply)).ok()?;
-        tokio::time::timeout(CONTROLLER_TIMEOUT, response).await.ok()?.ok()
+        self.controller_inbox
+            .try_send(input(reply))
+            .map_err(|_| CallError::NotSent { reason: NotSent::Busy })?;
+        let response = tokio::time::timeout(CONTROLLER_TIMEOUT, response).await;
+        response.map_err(|_| CallError::TimedOut)?.map_err(|_| CallError::Lost)
     }
 
-    async fn forward<T: DeserializeOwned>(&self, target: &Target, kind: u8, body: Bytes) -> Option<T> {
+    async fn forward<T: DeserializeOwned>(
+        &self,
+        target: &Target,
+        kind: u8,
+        body: Bytes,
+    ) -> Result<T, CallError> {
         if let Some(node) = &target.node {
             self.counters.forwarded_to(node);
         }
-        let response = self.ask(target, kind, body, CONTROLLER_TIMEOUT).await.ok();
-        self.counters.forward_errors.fetch_add(u64::from(response.is_none()), Ordering::Relaxed);
+        let response = self.ask(target, kind, body, CONTROLLER_TIMEOUT).await;
+        self.counters.forward_errors.fetch_add(u64::from(response.is_err()), Ordering::Relaxed);
         response
     }
 

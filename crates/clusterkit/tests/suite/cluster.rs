@@ -300,6 +300,23 @@ async fn partitions_get_missing_replicas_when_nodes_join() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_that_cannot_be_sent_to_a_dead_controller_waits_for_the_next_one() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.until(1, "healthy", healthy_with(3)).await;
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
+    let dead = (1..=3).find(|number| id(*number) == controller).unwrap();
+    let (one, other) = (dead % 3 + 1, (dead + 1) % 3 + 1);
+    // The election lasts until the broken connections are noticed and the changes are requested.
+    for (from, to) in [(one, other), (other, one)] {
+        cluster.net().delay(id(from).as_str(), id(to).as_str(), Duration::from_millis(20));
+    }
+    cluster.kill(dead).await;
+    tokio::time::sleep(Duration::from_millis(5)).await; // tidy: the clock is paused
+    let change = |number| cluster.node(number).admin().set_min_in_sync(Some(1));
+    assert_matches!(tokio::join!(change(one), change(other)), (Ok(_), Ok(_)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_minority_decides_nothing_and_heals_by_itself() {
     let cluster = Cluster::start(5).await;
     let before = cluster.until(1, "healthy", healthy_with(5)).await;
