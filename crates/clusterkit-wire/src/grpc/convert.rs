@@ -196,6 +196,8 @@ fn partitions_of(reason: &HealthReason) -> Option<u32> {
     match reason {
         HealthReason::Leaderless { partitions }
         | HealthReason::BelowMinInSync { partitions }
+        | HealthReason::DataLossAccepted { partitions }
+        | HealthReason::DataMissing { partitions, .. }
         | HealthReason::HookOverran { partitions, .. }
         | HealthReason::UnderReplicated { partitions, .. } => Some(*partitions),
         _ => None,

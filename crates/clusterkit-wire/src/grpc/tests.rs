@@ -9,8 +9,8 @@ use clusterkit_core::id::{
 };
 use clusterkit_core::placement::Strategy as FirstTable;
 use clusterkit_core::topology::{
-    Cluster, ClusterConfig, EpochOrigin, EpochRecord, LateHook, Liveness, MembershipStage, Node, NodeStatus,
-    Partition, RaftRole, ReplicaMove, ReplicaPlacement, Topology,
+    Cluster, ClusterConfig, EpochOrigin, EpochRecord, Health, HealthReason, LateHook, Liveness,
+    MembershipStage, Node, NodeStatus, Partition, RaftRole, ReplicaMove, ReplicaPlacement, Topology,
 };
 use proptest::prelude::*;
 use prost::Message;
@@ -226,6 +226,17 @@ fn a_late_hook_is_reported_with_its_node_and_the_number_of_partitions() {
     let late = message.reasons.iter().find(|reason| reason.code == "hook_overran").unwrap();
     assert_eq!((late.node.as_deref(), late.partitions), (Some("a"), Some(1)));
     assert_eq!(late.message, "seal of partition-0 on a is past its deadline");
+}
+
+#[test]
+fn a_data_loss_is_reported_with_the_number_of_partitions() {
+    let reasons = vec![
+        HealthReason::DataMissing { partitions: 5, copies: Vec::new(), is_accepted: false },
+        HealthReason::DataLossAccepted { partitions: 2 },
+    ];
+    let message = v1::Health::from(&Health::of(reasons));
+    let counts: Vec<_> = message.reasons.iter().map(|reason| reason.partitions).collect();
+    assert_eq!(counts, [Some(5), Some(2)]);
 }
 
 #[test]
