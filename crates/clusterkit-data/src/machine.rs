@@ -327,7 +327,7 @@ impl<'a> Transaction<'a> {
 
     /// Returns entries in the order of their keys, with the changes of this transaction. The result depends
     /// only on the query and the state, not on how commands are grouped into batches, so it is the same on
-    /// every replica.
+    /// every replica. An `entries_max` of 0 counts as 1.
     ///
     /// # Errors
     ///

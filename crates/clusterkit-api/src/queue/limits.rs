@@ -22,7 +22,8 @@ pub const REASON_BYTES_MAX: usize = 1_024;
 pub const JOBS_MAX: usize = 1_024;
 /// Maximum size of all jobs in a request, in bytes.
 pub const BATCH_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - BATCH_OVERHEAD_BYTES;
-/// Maximum size of the jobs in a response, in bytes. A single job always fits.
+/// Maximum size of the jobs in a response, in bytes. A single job always fits. A lease from a queue with several
+/// lanes can return up to twice this size.
 pub const RETURNED_BYTES_MAX: usize = 4 << 20;
 /// The highest priority. Jobs with a higher priority are leased first.
 pub const PRIORITY_MAX: u8 = 9;
