@@ -19,7 +19,7 @@ use serde_json::value::RawValue;
 use super::failover::KnownNodes;
 use super::status::warn_of_stale_export;
 use super::table::{self, row};
-use super::transfer::{LineReader, LineWriter, import_lines};
+use super::transfer::{LineReader, export_lines, import_lines};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
 use crate::cli::{Freshness, Graph, GraphIndex, KvRemote, OneElement, OneIndex, RemoteCommand, value_name};
 use crate::failure::{Failure, Result};
@@ -231,19 +231,15 @@ async fn stats(to: &KvRemote) -> Result {
 }
 
 async fn export(freshness: Freshness, to: &KvRemote) -> Result {
-    let (target, mut writer) = (Target::new(to)?, LineWriter::new("line"));
+    let target = Target::new(to)?;
     warn_of_stale_export(&target.admin, freshness.read).await;
     let path = target.path(&Query::new().set("read", value_name(&freshness.read)).after("/v1/graph/query"));
     let mut cluster = KnownNodes::new(target.admin);
     // Nodes are exported first, since an edge can only be created if its start node exists.
-    for kind in ["nodes", "edges"] {
-        let page = async |cursor: Option<&str>| {
-            cluster.request(async |admin| elements::export(admin, &path, kind, cursor).await).await
-        };
-        writer.write_pages(page).await?;
-    }
-    writer.finish();
-    Ok(())
+    export_lines("line", &["nodes", "edges"], async |kind, cursor| {
+        cluster.request(async |admin| elements::export(admin, &path, kind, cursor).await).await
+    })
+    .await
 }
 
 /// Creates the nodes and edges of an import. An export during writes can have an edge without its source, and an edge without

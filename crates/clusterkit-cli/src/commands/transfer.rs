@@ -45,46 +45,31 @@ pub(super) fn write_export(lines: &[u8]) -> Result {
     out.write_all(lines).and_then(|()| out.flush()).map_err(|error| Failure::OutputLost("export", error))
 }
 
-/// Writes an export to standard output, and shows the number of lines on standard error.
-pub(super) struct LineWriter {
-    meter: StderrProgress,
-    noun: &'static str,
-    count: usize,
-}
-
-impl LineWriter {
-    /// `noun` describes a line, as in `job`.
-    pub(super) fn new(noun: &'static str) -> Self {
-        Self { meter: StderrProgress::default(), noun, count: 0 }
-    }
-
-    /// Writes all pages of a listing. `request` returns the page at a cursor, or the first page.
-    pub(super) async fn write_pages(
-        &mut self,
-        mut request: impl AsyncFnMut(Option<&str>) -> Result<Page>,
-    ) -> Result {
+/// Writes all pages of `listings` to standard output, and shows the number of lines on standard error. `noun` describes
+/// a line, as in `job`. `request` returns the page of a listing at a cursor, or its first page.
+pub(super) async fn export_lines<L>(
+    noun: &str,
+    listings: &[L],
+    mut request: impl AsyncFnMut(&L, Option<&str>) -> Result<Page>,
+) -> Result {
+    let (mut meter, mut count) = (StderrProgress::default(), 0);
+    let total = |count: usize| format!("{} exported", counted(count, noun));
+    for listing in listings {
         let mut cursor = None::<String>;
         loop {
-            let page = request(cursor.as_deref()).await?;
+            let page = request(listing, cursor.as_deref()).await?;
             write_export(&page.lines)?;
-            self.count += page.count;
-            self.meter.show(&self.total());
+            count += page.count;
+            meter.show(&total(count));
             cursor = page.next_cursor;
             if cursor.is_none() {
-                return Ok(());
+                break;
             }
         }
     }
-
-    pub(super) fn finish(self) {
-        let total = self.total();
-        drop(self.meter);
-        note(&total);
-    }
-
-    fn total(&self) -> String {
-        format!("{} exported", counted(self.count, self.noun))
-    }
+    drop(meter);
+    note(&total(count));
+    Ok(())
 }
 
 /// Parses and checks a line of an import.

@@ -136,18 +136,9 @@ fn header(request: &Request, name: &str) -> Option<String> {
 
 /// Parses a time as in `20150830T123600Z`. Returns milliseconds since 1970.
 fn parse_date(text: &str) -> Option<u64> {
-    let parts = [
-        text.get(..4)?,
-        "-",
-        text.get(4..6)?,
-        "-",
-        text.get(6..11)?,
-        ":",
-        text.get(11..13)?,
-        ":",
-        text.get(13..)?,
-    ];
-    parse_rfc3339(&parts.concat()).map(|time| time.0)
+    let (year, month, day_and_hour) = (text.get(..4)?, text.get(4..6)?, text.get(6..11)?);
+    let (minute, second_and_zone) = (text.get(11..13)?, text.get(13..)?);
+    parse_rfc3339(&format!("{year}-{month}-{day_and_hour}:{minute}:{second_and_zone}")).map(|time| time.0)
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {

@@ -10,7 +10,7 @@ use clusterkit_bulk::transfer::queue::{self as jobs, Line};
 
 use super::super::Target;
 use super::super::failover::KnownNodes;
-use super::super::transfer::{LineReader, LineWriter, import_lines};
+use super::super::transfer::{LineReader, export_lines, import_lines};
 use super::path;
 use crate::cli::{Freshness, KvRemote, value_name};
 use crate::commands::status::warn_of_stale_export;
@@ -22,17 +22,15 @@ const JOBS_AT_ONCE: usize = 256;
 const REFILL_SECONDS_MAX: f64 = 2.0;
 
 pub(super) async fn export(queue: &QueueName, dead: bool, freshness: Freshness, to: &KvRemote) -> Result {
-    let (target, mut writer) = (Target::new(to)?, LineWriter::new("job"));
+    let target = Target::new(to)?;
     warn_of_stale_export(&target.admin, freshness.read).await;
     let mut nodes = KnownNodes::new(target.admin.clone());
     let query = Query::new().set("limit", JOBS_AT_ONCE).set("read", value_name(&freshness.read));
-    let page = async |cursor: Option<&str>| {
+    export_lines("job", &[queue], async |queue, cursor| {
         let path = target.path(&query.clone().option("cursor", cursor).after(&path(queue, "/jobs")));
         nodes.request(async |admin| jobs::export(admin, &path, dead).await).await
-    };
-    writer.write_pages(page).await?;
-    writer.finish();
-    Ok(())
+    })
+    .await
 }
 
 pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Result {
