@@ -12,7 +12,8 @@ use crate::limits::ACCESS_NAME_BYTES_MAX;
 pub const CLUSTER_SERVICE: &str = "cluster";
 
 /// How much a permission allows. Each verb includes the ones before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Verb {
     /// Reads data or status.
     Read,
@@ -20,16 +21,6 @@ pub enum Verb {
     Write,
     /// Changes settings.
     Admin,
-}
-
-impl fmt::Display for Verb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Admin => "admin",
-        })
-    }
 }
 
 /// Allows a verb in some namespaces of a service. Written as `service:namespace:verb`, as in `kv:team-*:write`.

@@ -2,7 +2,6 @@
 //! the controller.
 
 use alloc::string::String;
-use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +13,8 @@ use crate::topology::EpochOrigin;
 /// A stage in the life of a replica. Each stage is a hook of user code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::Display, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Stage {
     /// Creates the storage of a replica, or opens it after a restart.
     Prepare,
@@ -31,24 +32,12 @@ impl Stage {
     /// Returns the name shown to people and used in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Prepare => "prepare",
-            Self::CatchUp => "catch_up",
-            Self::Seal => "seal",
-            Self::Activate => "activate",
-            Self::Release => "release",
-        }
+        self.into()
     }
 
     /// Returns true if clients wait for the stage, so that it must never be delayed.
     pub(super) fn is_urgent(self) -> bool {
         matches!(self, Self::Seal | Self::Activate)
-    }
-}
-
-impl fmt::Display for Stage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

@@ -6,7 +6,6 @@
 
 mod crc16;
 
-use core::fmt;
 use core::str::FromStr;
 
 use md5::Md5;
@@ -27,6 +26,8 @@ pub const SLOT_COUNT: u32 = 16_384;
 /// other variants have no slots, so the node that such a client contacts forwards the request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::Display, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum KeyHash {
     /// CRC16 modulo 16,384 gives the slot of the key. Each partition owns a contiguous range of slots.
     #[default]
@@ -49,13 +50,7 @@ impl KeyHash {
     /// Returns the name used in the configuration and in API responses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Crc16Slots => "crc16-slots",
-            Self::Fnv1a32 => "fnv1a32",
-            Self::Md5Be32 => "md5-be32",
-            Self::Sha256Be32 => "sha256-be32",
-            Self::Xxh3_64 => "xxh3-64",
-        }
+        self.into()
     }
 
     /// Returns the partition of `key` in a cluster with `partition_count` partitions.
@@ -75,12 +70,6 @@ impl KeyHash {
             Self::Xxh3_64 => xxh3_64(tag(key)) % count,
         };
         PartitionId(u32::try_from(number).expect("every variant gives a number below the partition count"))
-    }
-}
-
-impl fmt::Display for KeyHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

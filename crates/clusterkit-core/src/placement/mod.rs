@@ -28,7 +28,6 @@ mod table;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +41,8 @@ use crate::id::NodeId;
 /// that must start with the layout of another cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::Display, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Strategy {
     /// Distributes by weight and zone. The replica counts of two equal nodes differ by at most
     /// one.
@@ -63,18 +64,7 @@ impl Strategy {
     /// Returns the name used in the configuration.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Balanced => "balanced",
-            Self::Ring => "ring",
-            Self::Rendezvous => "rendezvous",
-            Self::RoundRobin => "round-robin",
-        }
-    }
-}
-
-impl fmt::Display for Strategy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+        self.into()
     }
 }
 

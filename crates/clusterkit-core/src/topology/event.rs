@@ -14,6 +14,8 @@ use crate::id::{Epoch, NodeId, PartitionId};
 /// snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum TopologyEvent {
     /// The cluster has formed.
     ClusterFormed,
@@ -173,31 +175,7 @@ impl TopologyEvent {
     /// Returns the name used in event streams and logs.
     #[must_use]
     pub fn kind(&self) -> &'static str {
-        match self {
-            Self::ClusterFormed => "cluster_formed",
-            Self::ConfigChanged => "config_changed",
-            Self::DataLossPossible { .. } => "data_loss_possible",
-            Self::HookOnTime { .. } => "hook_on_time",
-            Self::HookOverran { .. } => "hook_overran",
-            Self::InSyncChanged { .. } => "in_sync_changed",
-            Self::LeaderElected { .. } => "leader_elected",
-            Self::LeaderLost { .. } => "leader_lost",
-            Self::MoveAdvanced { .. } => "move_advanced",
-            Self::MoveFinished { .. } => "move_finished",
-            Self::MoveStarted { .. } => "move_started",
-            Self::NodeFailed { .. } => "node_failed",
-            Self::NodeJoined { .. } => "node_joined",
-            Self::NodeLeaving { .. } => "node_leaving",
-            Self::NodeLeft { .. } => "node_left",
-            Self::NodeRecovered { .. } => "node_recovered",
-            Self::NodeRegistered { .. } => "node_registered",
-            Self::NodeRemoved { .. } => "node_removed",
-            Self::NodeStopped { .. } => "node_stopped",
-            Self::NodeStopping { .. } => "node_stopping",
-            Self::NodeSuspected { .. } => "node_suspected",
-            Self::ReplicaAdded { .. } => "replica_added",
-            Self::ReplicaRemoved { .. } => "replica_removed",
-        }
+        self.into()
     }
 }
 

@@ -281,6 +281,8 @@ pub enum DataLoss {
 /// How an epoch began.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum EpochOrigin {
     /// First epoch of the partition: there were no writes before.
     #[default]
@@ -300,13 +302,7 @@ impl EpochOrigin {
     /// Returns the name used in output for people and in event streams.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::First => "first",
-            Self::Handover => "handover",
-            Self::Membership => "membership",
-            Self::Position => "position",
-            Self::Unclean => "unclean",
-        }
+        self.into()
     }
 }
 
@@ -331,6 +327,8 @@ pub struct ReplicaMove {
 /// Health of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum PartitionHealth {
     /// The partition has a leader, and all replicas are in sync on live nodes.
     Ok,
@@ -346,11 +344,6 @@ impl PartitionHealth {
     /// Returns the name used in output for people and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::UnderReplicated => "under_replicated",
-            Self::BelowMinInSync => "below_min_in_sync",
-            Self::Leaderless => "leaderless",
-        }
+        self.into()
     }
 }

@@ -28,7 +28,8 @@ use super::call::Redirect;
 pub(crate) type Result<T, E = CallError> = std::result::Result<T, E>;
 
 /// A call failed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{}", details.detail)]
 pub(crate) struct CallError {
     code: Code,
     details: Box<Details>,
@@ -179,12 +180,6 @@ impl CallError {
             details.detail = without_controller(&details.detail, &ck.protocol().control_plane().voters);
         }
         self
-    }
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.details.detail)
     }
 }
 

@@ -17,8 +17,8 @@ use futures_util::stream::{self, BoxStream};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::codegen::Service;
-use tonic::server::{Grpc, NamedService, ServerStreamingService};
+use tonic::server::{Grpc, NamedService};
+use tower::Service;
 
 use super::decoded_size::{GRPC_HEADER_BYTES, check_grpc};
 use super::{CallError, Caller, GrpcResult, Server};
@@ -132,7 +132,10 @@ impl GrpcMethods {
         let mut grpc = Grpc::new(BytesCodec)
             .max_decoding_message_size(request_bytes_max)
             .max_encoding_message_size(response_bytes_max);
-        Ok(grpc.server_streaming(Method { server, handler }, request).await)
+        let method = tower::service_fn(move |mut request: tonic::Request<Bytes>| {
+            handler(Caller::new(server.clone(), request.extensions_mut()), request.into_inner())
+        });
+        Ok(grpc.server_streaming(method, request).await)
     }
 }
 
@@ -172,22 +175,6 @@ impl<N> Service<Request<tonic::body::Body>> for Named<N> {
 
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         Box::pin(self.0.clone().answer(request))
-    }
-}
-
-/// The method that a request is for.
-struct Method {
-    server: Server,
-    handler: GrpcHandler,
-}
-
-impl ServerStreamingService<Bytes> for Method {
-    type Response = GrpcMessage;
-    type ResponseStream = GrpcMessages;
-    type Future = BoxFuture<'static, GrpcResult<GrpcMessages>>;
-
-    fn call(&mut self, mut request: tonic::Request<Bytes>) -> Self::Future {
-        (self.handler)(Caller::new(self.server.clone(), request.extensions_mut()), request.into_inner())
     }
 }
 

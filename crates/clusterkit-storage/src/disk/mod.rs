@@ -106,16 +106,22 @@ impl OpenMode {
 /// A disk operation, as named in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
+#[derive(strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Operation {
     /// Create a file by opening it.
     Create,
     /// Create a directory.
+    #[strum(to_string = "create the directory")]
     CreateDir,
     /// Check whether a file or directory exists.
+    #[strum(to_string = "look up")]
     Exists,
     /// Get the free space.
+    #[strum(to_string = "get the free space of")]
     FreeBytes,
     /// Get the length of a file.
+    #[strum(to_string = "get the length of")]
     Length,
     /// List a directory.
     List,
@@ -130,35 +136,15 @@ pub enum Operation {
     /// Rename a file or directory.
     Rename,
     /// Truncate or extend a file.
+    #[strum(to_string = "set the length of")]
     SetLength,
     /// Sync a file.
     Sync,
     /// Sync a directory.
+    #[strum(to_string = "sync the directory")]
     SyncDir,
     /// Write to a file.
     Write,
-}
-
-impl fmt::Display for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Operation::Create => "create",
-            Operation::CreateDir => "create the directory",
-            Operation::Exists => "look up",
-            Operation::FreeBytes => "get the free space of",
-            Operation::Length => "get the length of",
-            Operation::List => "list",
-            Operation::Lock => "lock",
-            Operation::Open => "open",
-            Operation::Read => "read",
-            Operation::Remove => "remove",
-            Operation::Rename => "rename",
-            Operation::SetLength => "set the length of",
-            Operation::Sync => "sync",
-            Operation::SyncDir => "sync the directory",
-            Operation::Write => "write",
-        })
-    }
 }
 
 /// Error of a disk operation. A failed read changed nothing. After any other failure, the change may have

@@ -29,7 +29,8 @@ const CHECKED_FROM: usize = 4;
 const DISTANCE_MAX: u64 = u32::MAX as u64;
 
 /// Type of an entry. The numbers are stored in the header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
+#[repr(u8)]
 pub(super) enum EntryKind {
     /// Appends the payload as the record at this offset, which was the stream's end.
     Append = 1,
@@ -60,29 +61,9 @@ pub(super) enum EntryKind {
 }
 
 impl EntryKind {
-    const ALL: [EntryKind; 13] = [
-        EntryKind::Append,
-        EntryKind::Create,
-        EntryKind::Free,
-        EntryKind::Lose,
-        EntryKind::Move,
-        EntryKind::Note,
-        EntryKind::Release,
-        EntryKind::Remove,
-        EntryKind::Reset,
-        EntryKind::Seal,
-        EntryKind::Table,
-        EntryKind::Truncate,
-        EntryKind::Skip,
-    ];
-
     /// Returns true if an entry of this kind belongs to one stream.
     pub(super) fn has_stream(self) -> bool {
         !matches!(self, EntryKind::Free | EntryKind::Seal | EntryKind::Skip | EntryKind::Table)
-    }
-
-    fn from_code(code: u8) -> Option<EntryKind> {
-        EntryKind::ALL.into_iter().find(|kind| *kind as u8 == code)
     }
 }
 
@@ -136,7 +117,7 @@ impl EntryHeader {
         let checked = &fields[CHECKED_FROM..];
         let checksum = fields.get_u32_le();
         let (payload_checksum, length) = (fields.get_u32_le(), fields.get_u32_le());
-        let kind = EntryKind::from_code(fields.get_u8())?;
+        let kind = EntryKind::from_repr(fields.get_u8())?;
         fields.advance(3);
         let (mark_distance, previous_distance) = (fields.get_u32_le(), fields.get_u32_le());
         let (number, stream, offset) =
@@ -253,7 +234,7 @@ mod tests {
 
     #[test]
     fn headers_of_every_kind_round_trip() {
-        for kind in EntryKind::ALL {
+        for kind in (0..=u8::MAX).filter_map(EntryKind::from_repr) {
             let header = sample(kind, b"payload");
             let bytes = encoded(header);
             assert_eq!(bytes.len(), HEADER_BYTES);
