@@ -165,7 +165,7 @@ pub(crate) type ApplyResult = Result<(Bytes, bool), WriteError>;
 #[non_exhaustive]
 pub enum StorageError {
     /// The log failed. Recent changes may not be durable.
-    #[error("the log failed; check the disk and its free space, then restart")]
+    #[error("the log failed; check the disk, its free space and the data directory before you restart")]
     Log(#[source] ChangeError),
     /// The log has the maximum number of streams. Changes that were reported as durable are durable. Place
     /// fewer partitions on this node.

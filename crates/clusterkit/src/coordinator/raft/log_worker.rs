@@ -219,7 +219,7 @@ impl LogWorker {
         action(self).map_err(io::Error::other).map_err(|error| {
             tracing::error!(
                 target: "clusterkit::storage", error = %ErrorChain(&error),
-                "the control-plane log failed; this node is stopping; check the disk and its free space, then restart the node"
+                "the control-plane log failed; this node is stopping; check the disk, its free space and the data directory before you restart the node"
             );
             let error = self.failure.get_or_init(|| Arc::new(error));
             io::Error::new(error.kind(), Arc::clone(error))
