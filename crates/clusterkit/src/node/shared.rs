@@ -420,10 +420,14 @@ impl Shared {
         kind: u8,
         body: Bytes,
     ) -> Result<T, CallError> {
+        let response = self.ask(target, kind, body, CONTROLLER_TIMEOUT).await;
+        // An unsent request is repeated many times, so it isn't counted.
+        if matches!(response, Err(CallError::NotSent { .. })) {
+            return response;
+        }
         if let Some(node) = &target.node {
             self.counters.forwarded_to(node);
         }
-        let response = self.ask(target, kind, body, CONTROLLER_TIMEOUT).await;
         self.counters.forward_errors.fetch_add(u64::from(response.is_err()), Ordering::Relaxed);
         response
     }
@@ -619,6 +623,17 @@ mod tests {
     use super::*;
     use crate::net::{SuspendClock, WallTime};
     use crate::testing::{Cluster, PATIENCE, SimDisk};
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unsent_request_does_not_count_as_forwarded() {
+        let cluster = Cluster::start(1).await;
+        let shared = cluster.node(1).shared();
+        let target = Target { addr: "nowhere:1".to_owned(), node: Some(shared.node.clone()) };
+        let response = shared.forward::<ProposeResponse>(&target, kind::PROPOSE, Bytes::new()).await;
+        std::assert_matches!(response, Err(CallError::NotSent { .. }));
+        assert_eq!(shared.counters.forwarded.lock().len(), 0);
+        assert_eq!(shared.counters.forward_errors.load(Ordering::Relaxed), 0);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_resumed_controller_grants_no_support_before_a_majority_answers() {

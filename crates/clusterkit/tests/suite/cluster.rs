@@ -306,7 +306,7 @@ async fn a_change_that_cannot_be_sent_to_a_dead_controller_waits_for_the_next_on
     let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let dead = (1..=3).find(|number| id(*number) == controller).unwrap();
     let (one, other) = (dead % 3 + 1, (dead + 1) % 3 + 1);
-    // The election lasts until the broken connections are noticed and the changes are requested.
+    // Slows the election, so that the dead controller is still known when the changes are requested.
     for (from, to) in [(one, other), (other, one)] {
         cluster.net().delay(id(from).as_str(), id(to).as_str(), Duration::from_millis(20));
     }

@@ -215,11 +215,15 @@ fn a_change_does_not_overtake_waiting_ones_during_an_installation() {
     node.change_now(key(1), append(end, 1));
     // The room grows until the installation begins. The changes after it still wait.
     let (mut installations, mut inputs) = (Vec::new(), Vec::new());
-    while installations.is_empty() {
+    for step in 0.. {
+        assert!(step < 100, "the installation never began");
         leave(&disk, 20 << 10);
         let mut tasks = node.workers.log.step(inputs);
         installations.extend(tasks.extract_if(.., |task| matches!(task, BackgroundTask::Install(_))));
         inputs = node.run(tasks);
+        if !installations.is_empty() {
+            break;
+        }
     }
     assert_eq!(node.shared().disk.space().level, SpaceLevel::Exhausted);
     disk.set_capacity_bytes(None);
