@@ -21,12 +21,10 @@ const WANTED: u64 = NEEDED + 3 * CONNECTIONS_MAX as u64;
 /// Raises the limit of this process to [`WANTED`], or to the hard limit if that is lower. Returns the number of connections
 /// that each public port can accept.
 pub(super) fn raise(port_count: u64) -> Result<usize> {
-    if let Some(limit) = raised(&getrlimit(Resource::Nofile))?
-        && let Err(error) = setrlimit(Resource::Nofile, limit)
-    {
-        warn!(%error, "could not raise the limit of open files; raise it with ulimit -n before the node starts");
+    let allowed = raise_to(WANTED);
+    if allowed < NEEDED {
+        return Err(Failure::FileLimit { needed: NEEDED, allowed });
     }
-    let allowed = getrlimit(Resource::Nofile).current.unwrap_or(WANTED).clamp(NEEDED, WANTED);
     // Connections to other nodes get the same share as a public port.
     let connections_max = ((allowed - NEEDED) / (port_count + 1)).max(CONNECTIONS_MIN);
     if connections_max < CONNECTIONS_MAX as u64 {
@@ -40,15 +38,21 @@ pub(super) fn raise(port_count: u64) -> Result<usize> {
     Ok(connections_max as usize)
 }
 
-/// Returns the new limit, or `None` if the current one is sufficient.
-fn raised(limit: &Rlimit) -> Result<Option<Rlimit>> {
-    let allowed = limit.maximum.unwrap_or(u64::MAX);
-    if allowed < NEEDED {
-        return Err(Failure::FileLimit { needed: NEEDED, allowed });
+/// Raises the limit of open files of this process to `wanted`, or to the hard limit if that is lower. Returns how many of
+/// the `wanted` files are allowed afterwards.
+pub(crate) fn raise_to(wanted: u64) -> u64 {
+    if let Some(limit) = raised(&getrlimit(Resource::Nofile), wanted)
+        && let Err(error) = setrlimit(Resource::Nofile, limit)
+    {
+        warn!(%error, "could not raise the limit of open files; raise it with ulimit -n before the start");
     }
-    let current = WANTED.min(allowed);
-    let is_enough = limit.current.is_none_or(|before| before >= current);
-    Ok((!is_enough).then_some(Rlimit { current: Some(current), maximum: limit.maximum }))
+    getrlimit(Resource::Nofile).current.map_or(wanted, |current| current.min(wanted))
+}
+
+/// Returns the new limit, or `None` if the current one is sufficient or can't be raised.
+fn raised(limit: &Rlimit, wanted: u64) -> Option<Rlimit> {
+    let current = wanted.min(limit.maximum.unwrap_or(u64::MAX));
+    (limit.current? < current).then_some(Rlimit { current: Some(current), maximum: limit.maximum })
 }
 
 #[cfg(test)]
@@ -58,7 +62,7 @@ mod tests {
     #[test]
     fn the_limit_is_raised_up_to_the_hard_limit() {
         let check = |(current, maximum), expect: Option<u64>| {
-            let limit = raised(&Rlimit { current, maximum }).expect("it is enough");
+            let limit = raised(&Rlimit { current, maximum }, WANTED);
             assert_eq!(limit.and_then(|limit| limit.current), expect);
         };
         check((Some(1_024), Some(1 << 20)), Some(WANTED));
@@ -67,18 +71,5 @@ mod tests {
         check((Some(4_096), Some(4_096)), None);
         check((Some(1 << 20), Some(1 << 20)), None);
         check((None, None), None);
-    }
-
-    #[test]
-    fn a_low_hard_limit_is_refused_with_the_required_number() {
-        let refused = raised(&Rlimit { current: Some(64), maximum: Some(NEEDED - 1) });
-        let text = refused.expect_err("too few").to_string();
-        assert!(
-            text.contains(&format!(
-                "needs {NEEDED} open files, but the limit of this process is {}",
-                NEEDED - 1
-            )),
-            "{text}"
-        );
     }
 }

@@ -1,6 +1,6 @@
 //! `clusterkit serve`: runs one node.
 
-mod descriptors;
+pub(crate) mod descriptors;
 mod disk_space;
 mod parent;
 pub(crate) mod sidecar;

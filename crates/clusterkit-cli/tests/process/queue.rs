@@ -442,6 +442,29 @@ fn a_job_that_cannot_start_waits_for_the_running_commands() {
 }
 
 #[test]
+fn a_worker_leases_only_as_many_jobs_as_its_limit_of_open_files_allows() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    // Returns the warnings of a worker that has processed 100 jobs after `ulimit` was run with this option.
+    let warnings = |queue: &str, option: &str| {
+        let path = format!("/v1/queues/{queue}");
+        let jobs = vec![json!({ "payload": 1 }); 100];
+        fine(&plan.http, "POST", &format!("{path}/enqueue/batch"), &json!({ "jobs": jobs }));
+        let args = ["queue", "worker", queue, "--concurrency", "100", "--exec", ":", "--url", &plan.http];
+        let limited = through_env(&format!("-Ssh -c 'ulimit {option} 48 && exec \"$@\"' sh"), &args);
+        let mut worker = Running::start(limited, home.path(), queue);
+        let totals = || fine(&plan.http, "GET", &path, &Value::Null)["totals"].clone();
+        eventually("all acknowledgements", || (totals()["acked"] == 100).then_some(()));
+        assert_eq!((worker.terminate().code(), &totals()["nacked"]), (Some(0), &json!(0)));
+        worker.stderr()
+    };
+    let soft = warnings("soft", "-Sn");
+    assert!(!soft.contains("open files"), "{soft}");
+    let hard = warnings("hard", "-n");
+    assert!(hard.contains("fewer jobs run at once") && !hard.contains("a job waits"), "{hard}");
+}
+
+#[test]
 fn a_worker_finishes_its_jobs_after_sighup() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

@@ -294,3 +294,16 @@ fn idle_clients_do_not_use_up_a_low_limit_of_open_files() {
     let log = node.wait_for("the limit of open files is low") + &node.stderr();
     assert!(!log.contains("cannot accept"), "{log}");
 }
+
+#[test]
+fn a_low_hard_limit_of_open_files_is_refused_with_the_required_number() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap"]);
+    let mut limited = std::process::Command::new("/bin/sh");
+    limited.env_clear().args(["-c", "ulimit -n 64 && exec \"$@\"", "sh"]);
+    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let refusal =
+        format!("needs {} open files, but the limit of this process is 64", clusterkit_data::FILES_MAX + 256);
+    let stderr = finish(limited).stderr;
+    assert!(stderr.contains(&refusal), "{stderr}");
+}

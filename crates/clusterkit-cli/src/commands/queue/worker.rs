@@ -2,19 +2,21 @@
 
 use std::io;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_client::{Client, Job, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::cli::{KvRemote, Worker};
 use crate::config::environment;
 use crate::failure::{self, Failure};
+use crate::serve::descriptors;
 use crate::terminal::Signals;
 
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
@@ -29,15 +31,31 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
         Some(ns) => queue.namespace(ns)?,
         None => queue,
     };
-    let settings =
-        WorkerOptions::default().concurrency(options.concurrency.into()).visibility(options.visibility.0);
+    let concurrency = within_file_limit(options.concurrency);
+    let settings = WorkerOptions::default().concurrency(concurrency.into()).visibility(options.visibility.0);
     let (errors, mut first_error) = mpsc::channel(1);
-    let spawner = Spawner { running: TaskTracker::new(), errors };
+    let spawner = Spawner { running: Arc::default(), errors };
     let handler = move |job| run(options.exec.clone(), options.queue.to_string(), job, spawner.clone());
     let mut spawn_error = None;
     let stopped = async { spawn_error = signals.unless_received(first_error.recv()).await.flatten() };
     queue.worker(settings, handler).run_until(stopped).await.map_err(Failure::Load)?;
     spawn_error.map_or(Ok(()), |error| Err(Failure::Shell(error)))
+}
+
+/// Raises the limit of open files for `wanted` concurrent jobs, and returns how many jobs the limit allows. A further job
+/// couldn't start, and the extensions of its lease would take files from the other jobs.
+fn within_file_limit(wanted: u16) -> u16 {
+    let needed = FILES_RESERVED + FILES_PER_JOB * u64::from(wanted);
+    let allowed = descriptors::raise_to(needed).saturating_sub(FILES_RESERVED) / FILES_PER_JOB;
+    let concurrency = u16::try_from(allowed).unwrap_or(wanted).max(1);
+    if concurrency < wanted {
+        tracing::warn!(
+            concurrency,
+            needed,
+            "the limit of open files is low, so fewer jobs run at once; raise the hard limit, or lower --concurrency"
+        );
+    }
+    concurrency
 }
 
 /// Runs the command for a job. If the lease is lost, the future is dropped, which kills all processes of the
@@ -83,7 +101,8 @@ async fn run(script: String, queue: String, job: Job, spawner: Spawner) -> Resul
 /// Starts the commands of a worker. A command that can't start must not cost every job an attempt.
 #[derive(Clone)]
 struct Spawner {
-    running: TaskTracker,
+    /// Locked while a job tries to start, so that jobs start in order.
+    running: Arc<Mutex<TaskTracker>>,
     /// The first error stops the worker.
     errors: mpsc::Sender<io::Error>,
 }
@@ -92,12 +111,12 @@ impl Spawner {
     /// Starts a command, which counts as running until the token is dropped. Repeats a failed start while other commands
     /// are running, because their end frees processes and open files.
     async fn spawn(&self, command: &mut Command) -> Result<(Child, TaskTrackerToken), String> {
-        let mut has_warned = false;
+        let (running, mut has_warned) = (self.running.lock().await, false);
         loop {
-            let was_idle = self.running.is_empty();
+            let was_idle = running.is_empty();
             match command.spawn() {
-                Ok(child) => return Ok((child, self.running.token())),
-                Err(error) if was_idle && self.running.is_empty() => {
+                Ok(child) => return Ok((child, running.token())),
+                Err(error) if was_idle => {
                     let reason = format!("the worker cannot run sh: {error}");
                     drop(self.errors.try_send(error));
                     return Err(reason);
@@ -113,6 +132,10 @@ impl Spawner {
     }
 }
 
+/// Open files of a job: two pipes, a handle of the process, and a connection.
+const FILES_PER_JOB: u64 = 4;
+/// Open files for everything except jobs: the runtime, the start of a command, and other requests.
+const FILES_RESERVED: u64 = 32;
 /// Time between two attempts to start a command.
 const SPAWN_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time for the last output of a command to become readable.
