@@ -121,7 +121,7 @@ pub(crate) enum Failure {
     Recovery(#[from] clusterkit::recovery::RecoveryError),
     /// The limit of open files is too low for a node. No file was changed.
     #[error(
-        "a node needs {needed} open files, but the limit of this process is {allowed}; raise the hard limit with LimitNOFILE in systemd, --ulimit nofile in Docker, or /etc/security/limits.conf"
+        "a node needs {needed} open files, but the limit of this process is {allowed}; raise the limit with LimitNOFILE in systemd, --ulimit nofile in Docker, or /etc/security/limits.conf"
     )]
     FileLimit { needed: u64, allowed: u64 },
     /// A file, a directory or standard input cannot be read, written or used.

@@ -251,7 +251,10 @@ pub enum ControlPlaneError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The files of the control plane can no longer be read or written.
-    #[error("{}; check the disk and its free space, then restart the node", ErrorChain(source))]
+    #[error(
+        "{}; check the disk, its free space and the data directory before you restart the node",
+        ErrorChain(source)
+    )]
     Log {
         /// The first failure; nothing was written after it.
         source: Arc<io::Error>,

@@ -43,7 +43,7 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
 }
 
 /// Raises the limit of open files for `wanted` concurrent jobs, and returns how many jobs the limit allows. A further job
-/// couldn't start, and the extensions of its lease would take files from the other jobs.
+/// might not start, and the extensions of its lease would take files from the other jobs.
 fn within_file_limit(wanted: u16) -> u16 {
     let needed = FILES_RESERVED + FILES_PER_JOB * u64::from(wanted);
     let allowed = descriptors::raise_to(needed).saturating_sub(FILES_RESERVED) / FILES_PER_JOB;
