@@ -293,7 +293,7 @@ pub(crate) struct Positions {
 pub(crate) enum ProposeResponse {
     /// The change was written and applied, with this result.
     Done(Result<Applied, Rejected>),
-    /// The controller isn't known, or the request couldn't be sent to it. Nothing was written; try again.
+    /// The controller isn't known, or the request didn't reach it. Nothing was written; try again.
     NoController,
     /// It is unknown whether the change was written. Check the topology before trying again.
     Unknown,

@@ -376,7 +376,9 @@ impl Shared {
             _ => return ProposeResponse::NoController,
         };
         response.unwrap_or_else(|error| match error {
-            CallError::NotSent { .. } => ProposeResponse::NoController,
+            CallError::NotSent { .. } | CallError::Remote { code: message::code::NOT_READY, .. } => {
+                ProposeResponse::NoController
+            }
             _ => ProposeResponse::Unknown,
         })
     }
@@ -633,6 +635,20 @@ mod tests {
         std::assert_matches!(response, Err(CallError::NotSent { .. }));
         assert_eq!(shared.counters.forwarded.lock().len(), 0);
         assert_eq!(shared.counters.forward_errors.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_that_the_receiver_is_not_ready_for_has_a_known_outcome() {
+        let cluster = Cluster::start(3).await;
+        cluster.until(1, "healthy", |topology| topology.health(true).is_healthy()).await;
+        let mut nodes = [1, 2, 3].map(|number| cluster.node(number).shared());
+        nodes.sort_by_key(|shared| shared.is_active_controller());
+        let [sender, _, controller] = nodes;
+        // As if a node without a cluster had taken over the controller's address.
+        controller.identity.send_modify(|identity| identity.cluster = None);
+        let request = Command::Drain { node: sender.node.clone() };
+        let response = sender.propose(Propose { request, forwarded: false }).await;
+        assert_eq!(response, ProposeResponse::NoController);
     }
 
     #[tokio::test(start_paused = true)]
