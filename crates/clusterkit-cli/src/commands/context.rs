@@ -20,6 +20,8 @@ use crate::terminal;
 
 /// The file of contexts, in the user's configuration directory.
 const FILE: &str = "clusterkit/contexts.toml";
+/// Maximum length of a chain of symbolic links, as in Linux. Reading the file fails for a longer chain.
+const LINKS_MAX: usize = 40;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Contexts {
@@ -180,11 +182,11 @@ impl Contexts {
     /// Changes the file. Other commands that change it wait meanwhile, so `change` must not wait for input.
     fn update<T>(change: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let file = file().ok_or(Failure::NoHome)?;
-        // Replaces the target of a symbolic link, not the link.
-        let file = fs::canonicalize(&file).unwrap_or(file);
-        let directory = file.parent().expect("the file is in a directory");
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        let lock = created.and_then(|()| fs::File::open(directory)).map_err(Failure::file("write", &file))?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory_of(&file));
+        created.map_err(Failure::file("write", &file))?;
+        let file = link_target(file);
+        let directory = directory_of(&file);
+        let lock = fs::File::open(directory).map_err(Failure::file("write", &file))?;
         lock.lock().map_err(Failure::file("lock", directory))?;
         let mut all = Self::load()?;
         let before = all.clone();
@@ -210,4 +212,17 @@ impl Contexts {
 fn file() -> Option<PathBuf> {
     let variable = |name| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     Some(variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?.join(FILE))
+}
+
+fn directory_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
+}
+
+/// Follows symbolic links, even to a file that doesn't exist yet, so that a write replaces the target and not a link.
+fn link_target(mut path: PathBuf) -> PathBuf {
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = fs::read_link(&path) else { break };
+        path = directory_of(&path).join(target);
+    }
+    path
 }

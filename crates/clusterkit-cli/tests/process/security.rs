@@ -246,14 +246,16 @@ fn concurrent_commands_lose_no_context() {
 #[test]
 fn a_linked_file_of_contexts_stays_a_link() {
     let home = tempfile::tempdir().expect("a directory");
-    let target = home.path().join("target.toml");
-    fs::write(&target, "").expect("a file");
     fs::create_dir(home.path().join("clusterkit")).expect("a directory");
-    std::os::unix::fs::symlink(&target, home.path().join("clusterkit/contexts.toml")).expect("a link");
-    let mut command = clusterkit(&["context", "add", "added", "--url", "http://127.0.0.1:1"]);
-    command.env("XDG_CONFIG_HOME", home.path());
-    assert_eq!(finish(command).code, Some(0));
-    assert!(fs::read_to_string(target).expect("read").contains("added"));
+    let link = home.path().join("clusterkit/contexts.toml");
+    std::os::unix::fs::symlink("../target.toml", link).expect("a link");
+    // The first command creates the target of the link, and the second replaces it.
+    for name in ["first", "second"] {
+        let mut command = clusterkit(&["context", "add", name, "--url", "http://127.0.0.1:1"]);
+        command.env("XDG_CONFIG_HOME", home.path());
+        assert_eq!(finish(command).code, Some(0));
+        assert!(fs::read_to_string(home.path().join("target.toml")).expect("the target").contains(name));
+    }
 }
 
 #[test]
