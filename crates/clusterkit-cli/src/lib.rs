@@ -117,7 +117,10 @@ fn unhandled_signals(command: &Command) -> Vec<SignalKind> {
 /// Runs a command until it has ended.
 fn wait(command: Pin<Box<dyn Future<Output = Result> + '_>>) -> Result {
     let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
-    let outcome = runtime.block_on(command);
+    let outcome = runtime.block_on(async {
+        terminal::survive_file_size_limit().map_err(Failure::Runtime)?;
+        command.await
+    });
     // Tasks that are still running are no longer needed, or have exceeded their time limit.
     runtime.shutdown_background();
     clusterkit_server::logging::flush();

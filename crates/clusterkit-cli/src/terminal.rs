@@ -111,6 +111,12 @@ fn may_be_ignored(kind: SignalKind) -> bool {
     mask.is_none_or(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)
 }
 
+/// Makes a write beyond `ulimit -f` fail with an error. By default, SIGXFSZ ends the process without a message; see `setrlimit(2)`.
+pub(crate) fn survive_file_size_limit() -> io::Result<()> {
+    // The handler outlives its receiver.
+    signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
+}
+
 /// Makes signals of these kinds end this process if it is process 1, as in a container. Linux discards the signals for which
 /// that process has no handler; see `pid_namespaces(7)`.
 pub(crate) fn end_process_1_at(kinds: Vec<SignalKind>) -> io::Result<()> {

@@ -307,3 +307,14 @@ fn a_low_hard_limit_of_open_files_is_refused_with_the_required_number() {
     let stderr = finish(limited).stderr;
     assert!(stderr.contains(&refusal), "{stderr}");
 }
+
+#[test]
+fn a_limit_of_file_sizes_stops_a_node_with_an_error() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap"]);
+    let mut limited = std::process::Command::new("/bin/sh");
+    limited.env_clear().args(["-c", "ulimit -f 512 && exec \"$@\"", "sh"]);
+    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let ended = finish(limited);
+    assert!(ended.code == Some(1) && ended.stderr.contains("File too large"), "{ended:?}");
+}
