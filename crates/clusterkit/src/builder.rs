@@ -40,8 +40,8 @@ pub const DATA_DIR_DEFAULT: &str = "./clusterkit-data";
 pub const CLUSTER_NAME_DEFAULT: &str = "clusterkit-cluster";
 /// Default memory for the requests and responses of the public port, in bytes.
 pub const REQUEST_MEMORY_BYTES_DEFAULT: usize = 256 << 20;
-/// Minimum memory for requests and responses, in bytes. One client gets half of it, which the largest response must fit
-/// into.
+/// Minimum memory for requests and responses, in bytes. One client gets half of it. A read with a larger response, such as
+/// a graph query whose strings need many escapes in JSON, fails with `too_large`.
 pub const REQUEST_MEMORY_BYTES_MIN: usize = 192 << 20;
 /// Default time that a node searches for its cluster before [`Builder::start`] fails.
 pub const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);

@@ -121,6 +121,11 @@ impl Share {
         self.shares.used() >= self.shares.capacity / 4 * 3
     }
 
+    /// Returns true if `amount` could be added while no other share exists.
+    pub(crate) fn can_ever_grow(&self, amount: usize) -> bool {
+        self.amount + amount <= self.shares.capacity / 2
+    }
+
     /// Adds `amount`. Returns false, and adds nothing, if the client has reached its limit and `is_forced` is false.
     pub(crate) fn grow(&mut self, amount: usize, is_forced: bool) -> bool {
         let (FairShares { name, capacity, .. }, mut usage) = (&*self.shares, self.shares.usage.lock());

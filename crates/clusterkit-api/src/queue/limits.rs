@@ -60,7 +60,7 @@ pub const PAGE_QUEUES_MAX: usize = 1_024;
 /// Maximum number of lanes of a queue. It can't have more lanes than the cluster has partitions, either.
 pub const LANES_MAX: u32 = 64;
 /// Space for the encoding of a batch, in bytes: the header, and numbers, lengths, keys and groups of the
-/// jobs.
+/// jobs. The lengths of many headers can exceed it; the partition then refuses a full batch as too large.
 const BATCH_OVERHEAD_BYTES: usize = 512 << 10;
 const _: () = assert!(JOBS_MAX * (KEY_BYTES_MAX + GROUP_BYTES_MAX + 64) <= BATCH_OVERHEAD_BYTES);
 const _: () = assert!(GROUP_BYTES_MAX <= u8::MAX as usize);

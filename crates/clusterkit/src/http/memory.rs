@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
+use clusterkit_api::code::TOO_LARGE;
 use hyper::body::Body as _;
 use parking_lot::Mutex;
 
@@ -37,8 +38,9 @@ impl RequestMemory {
     /// # Errors
     ///
     /// The client has used up its share. Drop the response, and return the error, which is `overloaded` for a
-    /// [read-only](Self::set_read_only) request. The response of a change may exceed the share until three quarters of the
-    /// node's budget are in use; after that, the error is `outcome_unknown`.
+    /// [read-only](Self::set_read_only) request, or `too_large` if its response wouldn't fit at an idle node either. The response
+    /// of a change may exceed the share until three quarters of the node's budget are in use; after that, the error is
+    /// `outcome_unknown`.
     pub fn add_response(&self, bytes: usize) -> Result<(), Problem> {
         let mut state = self.0.lock();
         let is_forced = state.promised_bytes.is_some() || !state.is_read_only && !state.share.is_scarce();
@@ -46,6 +48,12 @@ impl RequestMemory {
         // Small responses are part of the base.
         if bytes <= REQUEST_BASE_BYTES / 2 || state.share.grow(bytes, is_forced) {
             Ok(())
+        } else if state.is_read_only && !state.share.can_ever_grow(bytes) {
+            let detail = format!(
+                "the response takes {bytes} bytes, but a client may use only half of the node's memory for requests; \
+                 read less at a time, or raise `request_memory`"
+            );
+            Err(Problem::new(TOO_LARGE, detail))
         } else if state.is_read_only {
             Err(overloaded())
         } else {
@@ -148,6 +156,21 @@ mod tests {
         assert!(other.promise_response(3 * MIB).is_err_and(|problem| problem.code() == code::OVERLOADED));
         assert!(promised.add_response(4 * MIB).is_ok());
         assert_eq!(budget.used(), used + MIB);
+    }
+
+    #[test]
+    fn a_response_that_can_never_fit_is_not_retryable() {
+        let budget = FairShares::new("memory", 256 * MIB);
+        let read = write(&budget, 1).expect("small requests fit");
+        read.set_read_only(true);
+        let largest = 128 * MIB - REQUEST_BASE_BYTES;
+        let code_of = |bytes| read.add_response(bytes).err().map(|problem| problem.code());
+
+        let other = write(&budget, 2);
+        assert_eq!(code_of(largest), Some(code::OVERLOADED));
+        drop(other);
+        assert_eq!(code_of(largest + 1), Some(TOO_LARGE));
+        assert_eq!(code_of(largest), None);
     }
 
     #[test]
