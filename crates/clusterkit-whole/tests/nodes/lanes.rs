@@ -11,7 +11,7 @@ use clusterkit_services::queue::LeaseRequest;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Progress};
 
-use super::queue_http::{lane_leader, request, request_to, send, with_lanes};
+use super::queue_http::{lane_leader, request, request_to, send, serve_with, with_lanes};
 use super::{NODES, start};
 
 #[test]
@@ -170,6 +170,39 @@ fn an_enqueue_that_only_one_lane_refuses_reports_the_reason() {
     let response = cluster.request(1, request("POST", "/enqueue/batch", &format!(r#"{{"jobs":[{jobs}]}}"#)));
     let problem = String::from_utf8(response.unwrap().unwrap().into_body().into()).unwrap();
     assert!(problem.contains("outcome_unknown") && problem.contains("the rate limit allows"), "{problem}");
+}
+
+/// Sends a request for a queue with a rate limit, whose first lane has lost its only replica. Returns the body of the response.
+fn without_first_lane(method: &str, path: &str, body: &str) -> String {
+    let mut cluster = Cluster::new(1, |environment| {
+        serve_with(environment.builder().partitions(2).replication_factor(1), environment)
+    });
+    cluster.form(NODES);
+    send(&mut cluster, request("PUT", "", r#"{"lanes":2}"#));
+    send(&mut cluster, request("POST", "/rate_limit", r#"{"capacity":4,"refill_rate":1}"#));
+    let (dead, live) = (lane_leader(&cluster, 0), lane_leader(&cluster, 1));
+    // The node learns the number of lanes.
+    cluster.request(live, request("GET", "/stats", "")).unwrap().unwrap();
+    cluster.kill(dead);
+    cluster.run_for(Duration::from_secs(5));
+    let response = cluster.request(live, request(method, path, body));
+    String::from_utf8(response.unwrap().unwrap().into_body().into()).unwrap()
+}
+
+#[test]
+fn an_enqueue_is_not_refused_for_good_while_a_lane_may_have_jobs_of_an_earlier_attempt() {
+    // The two groups are in different lanes.
+    for groups in [["a", "a", "a", "b"], ["b", "b", "b", "a"]] {
+        let jobs = groups.map(|group| format!(r#"{{"payload":1,"group":"{group}"}}"#)).join(",");
+        let problem = without_first_lane("POST", "/enqueue/batch", &format!(r#"{{"jobs":[{jobs}]}}"#));
+        assert!(problem.contains(r#""retryable":true"#) || problem.contains("outcome_unknown"), "{problem}");
+    }
+}
+
+#[test]
+fn a_deletion_that_has_reset_an_empty_lane_is_not_reported_as_refused() {
+    let problem = without_first_lane("DELETE", "", "");
+    assert!(problem.contains("the deletion may be incomplete"), "{problem}");
 }
 
 #[test]

@@ -229,7 +229,7 @@ impl QueueStore {
     /// # Errors
     ///
     /// Fails if the queue doesn't exist ([`ServiceError::Queue`]) or a lane doesn't confirm
-    /// ([`ServiceError::Write`]). If jobs were changed before, the outcome is unknown.
+    /// ([`ServiceError::Write`]). If jobs or another lane were changed before, the outcome is unknown.
     pub async fn change(
         &self,
         queue: &QueueName,
@@ -239,14 +239,17 @@ impl QueueStore {
         let until = self.data.now() + options.deadline;
         let lanes = self.lane_count(queue, &for_reads(options)).await?;
         let (options, mut done) = (options.across(lanes), 0);
+        // Even a lane without jobs loses its idempotency keys, and in a deletion its settings.
+        let mut has_cleared_lane = false;
         for lane in 0..lanes {
             // The order is that of `peek`, except that the lane with the attributes of the queue is deleted last.
             let lane = if action == QueueAction::Delete { lanes - 1 - lane } else { lane };
             match self.change_in(queue, lane, action, &mut done, until, &options).await {
                 Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => {}
-                // Other errors promise that no job has changed, so clients would repeat the request and exceed `jobs_max`.
-                Err(_) if done > 0 => return Err(WriteError::OutcomeUnknown.into()),
-                result => result?,
+                // Other errors promise that nothing has changed, so clients would repeat the request and exceed `jobs_max`.
+                Err(_) if done > 0 || has_cleared_lane => return Err(WriteError::OutcomeUnknown.into()),
+                Err(error) => return Err(error),
+                Ok(()) => has_cleared_lane = matches!(action, QueueAction::Delete | QueueAction::Purge),
             }
         }
         if action == QueueAction::Delete && lanes > 1 {
