@@ -143,7 +143,7 @@ pub(crate) enum Failure {
     )]
     ImportOffset { offset: u64 },
     /// Some keys of an import could not be set. The others are set.
-    #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
+    #[error("{count} of the keys up to line {line} may not have been set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String, is_invalid: bool },
     /// An import has left out nodes or edges that the cluster refuses. All other lines are stored.
     #[error(

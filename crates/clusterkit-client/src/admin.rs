@@ -339,9 +339,10 @@ impl Admin {
         };
         match response {
             Ok(response) if !is_of_node(&response) => {
-                // A proxy may have passed the request on before it failed.
-                let is_harmless = is_read || !response.status().is_server_error();
-                let cause = AttemptError::NotClusterKit { status: response.status().as_u16() };
+                // A proxy may have passed the request on, and then failed or removed the header.
+                let status = response.status();
+                let is_harmless = is_read || status.is_client_error() || status.is_redirection();
+                let cause = AttemptError::NotClusterKit { status: status.as_u16() };
                 Err(self.failed(cause, is_harmless, request_id))
             }
             Ok(response) if response.status().is_success() => Ok(response),

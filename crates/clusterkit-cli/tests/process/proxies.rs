@@ -30,6 +30,11 @@ fn a_write_that_times_out_in_a_proxy_may_have_taken_effect() {
 }
 
 #[test]
+fn a_successful_write_whose_headers_a_proxy_has_removed_may_have_taken_effect() {
+    run(&["kv", "incr", "k", "--url", &proxy(200, "")]).assert_refused(3, "may have taken effect");
+}
+
+#[test]
 fn the_error_of_a_proxy_is_reported_with_its_status() {
     run(&["kv", "get", "k", "--url", &proxy(502, "")]).assert_refused(3, "status 502; if it is a proxy");
     run(&["kv", "put", "k", "v", "--url", &proxy(413, "")]).assert_refused(3, "status 413; if it is a proxy");
