@@ -22,15 +22,20 @@ pub struct RequestMemory(Arc<Mutex<RequestMemoryState>>);
 struct RequestMemoryState {
     share: Share,
     is_read_only: bool,
+    /// True if the handler has announced a change, which later reads of the same request don't undo.
+    has_change: bool,
     is_refused: bool,
     /// Set if the response is sent in any case. These bytes of the response are already counted.
     promised_bytes: Option<usize>,
 }
 
 impl RequestMemory {
-    /// Sets whether the request is read-only, so that its response may be dropped. Default: true for `GET`.
+    /// Sets whether the request is read-only, so that its response may be dropped. Default: true for `GET`. After a call with
+    /// `false`, further calls have no effect.
     pub fn set_read_only(&self, is_read_only: bool) {
-        self.0.lock().is_read_only = is_read_only;
+        let mut state = self.0.lock();
+        state.has_change |= !is_read_only;
+        state.is_read_only = !state.has_change;
     }
 
     /// Counts a response whose size the port can't see, such as a gRPC message.
@@ -99,7 +104,13 @@ pub(super) fn begin(
 ) -> Result<RequestMemory, Problem> {
     let share = budget.take(client, REQUEST_BASE_BYTES).ok_or_else(overloaded)?;
     let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
-    let state = RequestMemoryState { share, is_read_only, is_refused: false, promised_bytes: None };
+    let state = RequestMemoryState {
+        share,
+        is_read_only,
+        has_change: false,
+        is_refused: false,
+        promised_bytes: None,
+    };
     let memory = RequestMemory(Arc::new(Mutex::new(state)));
     if request.body().size_hint().upper().is_none_or(|bytes| bytes > REQUEST_BASE_BYTES as u64 / 2) {
         let (body, counter) = (std::mem::take(request.body_mut()), memory.clone());
@@ -171,6 +182,16 @@ mod tests {
         drop(other);
         assert_eq!(code_of(largest + 1), Some(TOO_LARGE));
         assert_eq!(code_of(largest), None);
+    }
+
+    #[test]
+    fn a_read_after_a_write_does_not_make_a_request_read_only() {
+        let budget = FairShares::new("memory", 256 * MIB);
+        let request = write(&budget, 1).expect("small requests fit");
+        request.set_read_only(false);
+        request.set_read_only(true);
+        let _frames = budget.take_for_node(250 * MIB);
+        assert!(request.add_response(4 * MIB).is_err_and(|problem| problem.code() == code::OUTCOME_UNKNOWN));
     }
 
     #[test]
