@@ -69,6 +69,7 @@ fn run(command: Command) -> Result {
         let text = |text: OsString| text.to_string_lossy().into_owned();
         config::environment::check(std::env::vars_os().map(|(name, value)| (text(name), text(value))))?;
     }
+    terminal::survive_file_size_limit().map_err(Failure::Runtime)?;
     terminal::end_process_1_at(unhandled_signals(&command)).map_err(Failure::Runtime)?;
     match command {
         Command::Bench(command) => wait(Box::pin(bench::run(&command))),
@@ -117,10 +118,7 @@ fn unhandled_signals(command: &Command) -> Vec<SignalKind> {
 /// Runs a command until it has ended.
 fn wait(command: Pin<Box<dyn Future<Output = Result> + '_>>) -> Result {
     let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
-    let outcome = runtime.block_on(async {
-        terminal::survive_file_size_limit().map_err(Failure::Runtime)?;
-        command.await
-    });
+    let outcome = runtime.block_on(command);
     // Tasks that are still running are no longer needed, or have exceeded their time limit.
     runtime.shutdown_background();
     clusterkit_server::logging::flush();

@@ -113,8 +113,14 @@ fn may_be_ignored(kind: SignalKind) -> bool {
 
 /// Makes a write beyond `ulimit -f` fail with an error. By default, SIGXFSZ ends the process without a message; see `setrlimit(2)`.
 pub(crate) fn survive_file_size_limit() -> io::Result<()> {
-    // The handler outlives its receiver.
-    signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
+    let kind = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
+    // Child processes inherit an ignored signal, but not a handler.
+    if cfg!(target_os = "linux") && may_be_ignored(kind) {
+        return Ok(());
+    }
+    // The handler outlives its receiver and the runtime.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    runtime.block_on(async { signal(kind).map(drop) })
 }
 
 /// Makes signals of these kinds end this process if it is process 1, as in a container. Linux discards the signals for which

@@ -318,3 +318,12 @@ fn a_limit_of_file_sizes_stops_a_node_with_an_error() {
     let ended = finish(limited);
     assert!(ended.code == Some(1) && ended.stderr.contains("File too large"), "{ended:?}");
 }
+
+#[test]
+fn a_limit_of_file_sizes_is_reported_by_a_command_without_a_node() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut limited = std::process::Command::new("/bin/sh");
+    limited.env_clear().env("HOME", home.path()).args(["-c", "ulimit -f 0 && exec \"$@\"", "sh"]);
+    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(["context", "add", "a", "--url", "127.0.0.1:1"]);
+    finish(limited).assert_refused(1, "File too large");
+}
