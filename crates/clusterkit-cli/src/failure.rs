@@ -142,7 +142,7 @@ pub(crate) enum Failure {
         "no line starts at --offset {offset}; use the offset from the error message of the interrupted import"
     )]
     ImportOffset { offset: u64 },
-    /// Some keys of an import could not be set. The others are set.
+    /// Some keys of an import were refused, or their outcome is unknown. The others are set.
     #[error("{count} of the keys up to line {line} may not have been set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String, is_invalid: bool },
     /// An import has left out nodes or edges that the cluster refuses. All other lines are stored.
@@ -384,7 +384,7 @@ fn describe(error: &Error) -> String {
             error.to_string()
         }
         AttemptError::NotClusterKit { status } if matches!(error, Error::OutcomeUnknown { .. }) => format!(
-            "a proxy or another server at {node} responded with status {status}; the write may have taken effect, so check the result before you repeat it"
+            "a proxy or another server at {node} responded with status {status}; the write may have taken effect, so check the result and --url before you repeat it"
         ),
         AttemptError::NotClusterKit { status } => format!(
             "the server at {node} is not a ClusterKit node, and responded with status {status}; if it is a proxy, check its log; otherwise set --url or CK_URL to the public address of a node"

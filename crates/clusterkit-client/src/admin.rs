@@ -298,7 +298,9 @@ impl Admin {
     ///
     /// See [`Admin`]. Also the error of a response whose status isn't a success.
     pub async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
-        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
+            || matches!(request.uri().path(), "/v1/graph/explain" | "/v1/graph/query")
+            || request.uri().query() == Some("dry_run=true");
         let (request, request_id) = numbered(request);
         self.checked(self.http.send(&self.addr, request, self.timeout).await, is_read, &request_id)
     }

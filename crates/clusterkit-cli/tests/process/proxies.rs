@@ -35,6 +35,14 @@ fn a_successful_write_whose_headers_a_proxy_has_removed_may_have_taken_effect() 
 }
 
 #[test]
+fn a_read_with_the_method_post_is_not_reported_as_a_write() {
+    for command in [&["graph", "walk", "a"][..], &["node", "drain", "a", "--dry-run"]] {
+        run(&[command, &["--url", &proxy(502, "")]].concat())
+            .assert_refused(3, "status 502; if it is a proxy");
+    }
+}
+
+#[test]
 fn the_error_of_a_proxy_is_reported_with_its_status() {
     run(&["kv", "get", "k", "--url", &proxy(502, "")]).assert_refused(3, "status 502; if it is a proxy");
     run(&["kv", "put", "k", "v", "--url", &proxy(413, "")]).assert_refused(3, "status 413; if it is a proxy");

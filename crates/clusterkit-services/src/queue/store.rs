@@ -248,7 +248,7 @@ impl QueueStore {
             matches!(result, Ok(_) | Err(ServiceError::Write(WriteError::OutcomeUnknown)))
         };
         let is_partial = results.iter().any(may_have_jobs);
-        // A refusal ends the retries of a client, but a lane that hasn't responded may have jobs of an earlier attempt.
+        // A refusal ends the retries of a client, but a lane that fails for another reason may have jobs of an earlier attempt.
         let mut errors = results.iter().filter_map(|result| result.as_ref().err());
         if !is_partial && let Some(error) = errors.find(|error| !matches!(error, ServiceError::Queue(_))) {
             return Err(error.clone());

@@ -246,7 +246,7 @@ impl QueueStore {
             let lane = if action == QueueAction::Delete { lanes - 1 - lane } else { lane };
             match self.change_in(queue, lane, action, &mut done, until, &options).await {
                 Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => {}
-                // Other errors promise that nothing has changed, so clients would repeat the request and exceed `jobs_max`.
+                // Other errors promise that nothing has changed, so a client could repeat the request and exceed `jobs_max`, or not complete it.
                 Err(_) if done > 0 || has_cleared_lane => return Err(WriteError::OutcomeUnknown.into()),
                 Err(error) => return Err(error),
                 Ok(()) => has_cleared_lane = matches!(action, QueueAction::Delete | QueueAction::Purge),
