@@ -72,8 +72,24 @@ func (e *Error) Error() string { return fmt.Sprintf("clusterkit: %s: %s", e.Kind
 // Is reports whether target is the kind of the error.
 func (e *Error) Is(target error) bool { return target == e.Kind }
 
-// Unwrap returns the underlying error, such as that of the context or of the last connection.
-func (e *Error) Unwrap() error { return e.cause }
+// Unwrap returns the underlying error, such as that of the context or of the last connection. If the underlying
+// error is that of another call, its [ErrorKind] is hidden, so that an error matches only its own kind.
+func (e *Error) Unwrap() error {
+	if _, hasKind := errors.AsType[*Error](e.cause); hasKind {
+		return withoutKind{e.cause}
+	}
+	return e.cause
+}
+
+// withoutKind matches the same targets as its error, except for an [ErrorKind].
+type withoutKind struct{ error }
+
+func (w withoutKind) Is(target error) bool {
+	_, isKind := target.(ErrorKind)
+	return !isKind && errors.Is(w.error, target)
+}
+
+func (w withoutKind) As(target any) bool { return errors.As(w.error, target) }
 
 // newError works like [fmt.Errorf], including the verb %w.
 func newError(kind ErrorKind, requestID, format string, args ...any) *Error {

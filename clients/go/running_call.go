@@ -184,8 +184,9 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 	rc.router.wantTopology()
 	rc.log.add(addr, err)
 	rc.avoid(addr)
-	switch {
-	case errors.As(err, new(notSentError)):
+	// Not errors.As: err wraps the cause of a cancelled context, which can be the error of another call.
+	switch _, isUnsent := err.(notSentError); {
+	case isUnsent:
 		return nil, notExecuted
 	case replaced:
 		return nil, leaderReplaced

@@ -2,6 +2,7 @@ package clusterkit
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"testing"
 	"time"
@@ -18,5 +19,35 @@ func TestLongPollsThatTheCallerEndsEarlyLeaveTheBreakerClosed(t *testing.T) {
 	}
 	if !client.router.node(client.router.seeds[0]).breaker.admits(time.Now()) {
 		t.Error("the breaker is open")
+	}
+}
+
+// An errgroup cancels its other calls with the first error as the cause.
+func TestCancelledWriteIsNotClassifiedByTheErrorOfAnotherCall(t *testing.T) {
+	log := newAttemptLog()
+	log.add("127.0.0.1:1", notSentError{errors.New("connection refused")})
+	other := log.failure(ErrUnavailable, nil)
+
+	arrived, ended := make(chan struct{}), make(chan struct{})
+	ctx, client := connectToFakeNode(t, func(http.ResponseWriter, *http.Request) {
+		close(arrived)
+		<-ended
+	})
+	defer close(ended)
+	group, cancel := context.WithCancelCause(ctx)
+	go func() {
+		<-arrived
+		cancel(other)
+	}()
+
+	_, err := client.Queue("q").Lease(group, LeaseOptions{})
+	if failure, ok := errors.AsType[*Error](err); !ok || !failure.MaybeApplied {
+		t.Errorf("the write counts as not executed: %v", err)
+	}
+	if errors.Is(err, ErrUnavailable) {
+		t.Errorf("the error has the kind of the other call: %v", err)
+	}
+	if !errors.Is(err, context.Canceled) || !errors.Is(err, other) {
+		t.Errorf("the error doesn't wrap the error and the cause of its context: %v", err)
 	}
 }
