@@ -70,6 +70,8 @@ func (r *response) retryOutcome() (outcome, bool) {
 		return sessionExpired, true
 	case r.status == http.StatusMisdirectedRequest:
 		return leaderUnknown, code != "unknown_host"
+	case r.status == http.StatusRequestTimeout && code == noCode: // A proxy may have passed the request on.
+		return maybeExecuted, true
 	case r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests:
 		return notExecuted, true
 	case r.status == http.StatusServiceUnavailable &&

@@ -343,7 +343,8 @@ impl Admin {
             Ok(response) if !is_of_node(&response) => {
                 // A proxy may have passed the request on, and then failed or removed the header.
                 let status = response.status();
-                let is_harmless = is_read || status.is_client_error() || status.is_redirection();
+                let is_refusal = status.is_client_error() && status != StatusCode::REQUEST_TIMEOUT;
+                let is_harmless = is_read || is_refusal || status.is_redirection();
                 let cause = AttemptError::NotClusterKit { status: status.as_u16() };
                 Err(self.failed(cause, is_harmless, request_id))
             }

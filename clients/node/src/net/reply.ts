@@ -117,12 +117,13 @@ export class Reply {
     if (status === 410) return { type: "session_expired" };
     if (status === 421 && code !== "unknown_host") return { type: "misdirected" };
     // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped can't know.
-    const isRefused = status === 503 && ![UNKNOWN, "node_stopped", "outcome_unknown"].includes(code);
-    if (isRefused || status === 408 || status === 429) {
+    const isRefused = [408, 503].includes(status) && ![UNKNOWN, "node_stopped", "outcome_unknown"].includes(code);
+    if (isRefused || status === 429) {
       const seconds = this.integer("retry-after");
       return { type: "failed", retryAfterMs: seconds === undefined ? undefined : Number(seconds) * 1_000 };
     }
-    return status >= 500 && code !== "no_space" ? { type: "failed", maybeExecuted: true } : undefined;
+    const maybeExecuted = status === 408 || (status >= 500 && code !== "no_space");
+    return maybeExecuted ? { type: "failed", maybeExecuted } : undefined;
   }
 
   /** Returns the error of a final response. Undefined for a success, and for something that is missing. */

@@ -82,14 +82,14 @@ class Problem:
                 return Failure.SESSION_OVER
             case 421 if self.code != "unknown_host":
                 return Failure.MISDIRECTED
-            case 408 | 429:
+            case 429:
                 return Failure.NOT_DONE
             # Only an error code proves that nothing was executed. A node that has stopped can't know.
-            case 503 if self.code not in (_NO_CODE, "node_stopped", "outcome_unknown"):
+            case 408 | 503 if self.code not in (_NO_CODE, "node_stopped", "outcome_unknown"):
                 return Failure.NOT_DONE
             case 507 if self.code == "no_space":
                 return None
-        return Failure.UNKNOWN if self.status >= 500 else None
+        return Failure.UNKNOWN if self.status == 408 or self.status >= 500 else None
 
     def error(self, kind: type[errors.ClusterKitError] | None = None) -> errors.ClusterKitError:
         if self.code == _NO_CODE and self.status in (401, 403):  # the response to HEAD has no body

@@ -24,9 +24,11 @@ fn proxy(status: u16, headers: &'static str) -> String {
 
 #[test]
 fn a_write_that_times_out_in_a_proxy_may_have_taken_effect() {
-    let failed = run(&["kv", "incr", "k", "--url", &proxy(504, "")]);
-    failed.assert_refused(3, "may have taken effect");
-    failed.assert_refused(3, "status 504");
+    for status in [408, 504] {
+        let failed = run(&["kv", "incr", "k", "--url", &proxy(status, "")]);
+        failed.assert_refused(3, "may have taken effect");
+        failed.assert_refused(3, &format!("status {status}"));
+    }
 }
 
 #[test]

@@ -61,8 +61,8 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
         StatusCode::MISDIRECTED_REQUEST if problem.code() != code::UNKNOWN_HOST.name() => {
             Some(AttemptResult::Misdirected { is_leader_named: problem.body.leader.is_some() })
         }
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Some(not_done),
-        StatusCode::SERVICE_UNAVAILABLE => {
+        StatusCode::TOO_MANY_REQUESTS => Some(not_done),
+        StatusCode::REQUEST_TIMEOUT | StatusCode::SERVICE_UNAVAILABLE => {
             // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped in
             // the meantime can't know.
             let is_unsure =
