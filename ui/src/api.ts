@@ -57,7 +57,8 @@ export async function send(path: string, { base = connection.base, method, json,
   if (body !== undefined) headers["content-type"] = json === undefined ? "application/octet-stream" : "application/json";
   method ??= body === undefined ? "GET" : "POST";
   signal ??= AbortSignal.timeout(TIMEOUT_MS);
-  const advice = method === "GET" ? "" : "; a change may have taken effect, so check before you repeat it";
+  const isRead = method === "GET" || path.startsWith("/v1/graph/query") || path.endsWith("?dry_run=true");
+  const advice = isRead ? "" : "; a change may have taken effect, so check before you repeat it";
   // The `ETag` of the topology doesn't change with the in-sync sets, so a cached response could be outdated.
   const response = await fetch(base + path, { method, headers, body, signal, cache: "no-store" }).catch(() => {
     throw new ApiError(0, "unreachable", `${new URL(base).host} did not respond${advice}`);
@@ -65,7 +66,8 @@ export async function send(path: string, { base = connection.base, method, json,
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   const reasons = problem.reasons?.length ? ` (${problem.reasons.join("; ")})` : "";
-  const foreign = `a proxy or another server responded with status ${response.status}${response.status >= 500 ? advice : "; check its log"}`;
+  const isUnknown = !isRead && (response.status >= 500 || response.status === 408);
+  const foreign = `a proxy or another server responded with status ${response.status}${isUnknown ? advice : "; check its log"}`;
   throw new ApiError(response.status, problem.code ?? "unknown", (problem.detail ?? foreign) + reasons);
 }
 

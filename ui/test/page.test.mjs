@@ -277,9 +277,17 @@ describe("three nodes", () => {
       await open("keys?ns=shop");
       await button(/^Open cfg/).click();
       await tab.getByRole("dialog").getByRole("textbox").fill("late");
-      await tab.route("**/v1/kv/batch*", (route) => route.fulfill({ status: 504, body: "<html>" }));
-      await button("Save").click();
-      await shows("responded with status 504; a change may have taken effect");
+      for (const status of [408, 504]) {
+        await tab.route("**/v1/kv/batch*", (route) => route.fulfill({ status, body: "<html>" }));
+        await button("Save").click();
+        await shows(`responded with status ${status}; a change may have taken effect`);
+      }
+    });
+
+    test("a graph query that times out in a proxy is not called a change", async () => {
+      await tab.route("**/v1/graph/query*", (route) => route.fulfill({ status: 504, body: "<html>" }));
+      await open("graph?start=ann");
+      await shows("responded with status 504; check its log");
     });
 
     test("the stop check withdraws its verdict when a request fails", async () => {
