@@ -44,6 +44,8 @@ func (f *follower) connect(ctx context.Context, timeout time.Duration, partition
 			seedCtx, cancelSeed := context.WithTimeoutCause(ctx, patience, errTimedOut)
 			p := f.fetch(seedCtx, seed, 0)
 			cancelSeed()
+			// Not errors.As: other errors can wrap the error of another call, as the cause of a cancelled context.
+			final, isFinal := p.err.(*Error)
 			switch {
 			case p.topology != nil && partitions != 0 && partitions != p.topology.count:
 				return invalid("the cluster has %d partitions, not %d; correct the option, or leave it out",
@@ -52,13 +54,12 @@ func (f *follower) connect(ctx context.Context, timeout time.Duration, partition
 				f.addr, f.failures = seed, 0
 				f.router.adopt(p.topology)
 				return nil
-			case errors.Is(p.err, ErrDenied):
+			case isFinal && final.Kind == ErrDenied:
 				return p.err
-			case errors.Is(p.err, ErrProtocol):
+			case isFinal && final.Kind == ErrProtocol:
 				if foreignCount++; foreignCount == len(f.router.seeds) {
 					return p.err
 				}
-				p.err = errors.New(p.err.Error()) // The error of connect must not match ErrProtocol.
 			case p.err == nil:
 				p.err = errNotFormed
 			}
@@ -198,7 +199,7 @@ func (f *follower) fetch(ctx context.Context, addr string, wait time.Duration) p
 		}
 	case r.status == http.StatusUnauthorized, r.status == http.StatusForbidden:
 		p.err = r.errOfKind(ErrDenied)
-	case r.status >= 500, r.status == http.StatusTooManyRequests:
+	case r.status >= 500, r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests:
 		p.err = r.problem
 	case r.problem != nil:
 		p.err = protocolError(r.requestID, fmt.Errorf("%s: %w", addr, r.problem))

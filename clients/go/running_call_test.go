@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"time"
 )
@@ -49,5 +50,41 @@ func TestCancelledWriteIsNotClassifiedByTheErrorOfAnotherCall(t *testing.T) {
 	}
 	if !errors.Is(err, context.Canceled) || !errors.Is(err, other) {
 		t.Errorf("the error doesn't wrap the error and the cause of its context: %v", err)
+	}
+}
+
+func TestCancelledConnectIsNotClassifiedByTheErrorOfAnotherCall(t *testing.T) {
+	ctx, cancel := context.WithCancelCause(t.Context())
+	seed := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		cancel(newError(ErrDenied, "", "another call"))
+		<-r.Context().Done()
+	}))
+	defer seed.Close()
+	_, err := New(ctx, WithSeeds(seed.URL), WithTimeout(patience))
+	if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrDenied) {
+		t.Errorf("the error has the wrong kind: %v", err)
+	}
+}
+
+func TestCancelledWatchDoesNotReturnTheErrorOfAnotherCall(t *testing.T) {
+	begun := make(chan struct{})
+	ctx, client := connectToFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		select {
+		case begun <- struct{}{}:
+		case <-r.Context().Done():
+		}
+		<-r.Context().Done()
+	})
+	// Only some reads of a cancelled body return the cause.
+	for range 1000 {
+		group, cancel := context.WithCancelCause(ctx)
+		go func() {
+			<-begun
+			cancel(newError(ErrOutcomeUnknown, "", "another call"))
+		}()
+		if _, err := client.KV().Watch(group, ""); !errors.Is(err, ErrUnavailable) {
+			t.Fatalf("the error has the wrong kind: %v", err)
+		}
 	}
 }

@@ -3,6 +3,7 @@ package clusterkit
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -87,7 +88,7 @@ func (c *call) tryStream(ctx context.Context, addr string, patience time.Duratio
 	parser := newSSEParser(watchdogReader{head.Body, abort, nodeAlive})
 	stream := &eventStream{sseParser: parser, requestID: requestID, abort: abort, closed: streamCtx.Done(), markDead: markDead}
 	if stream.first, err = stream.next(); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("the response is incomplete: %w", err)
 	}
 	return stream, nil
 }

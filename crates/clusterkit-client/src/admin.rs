@@ -32,7 +32,7 @@ const NODE_HEADER: &str = "ck-topology";
 ///
 /// Every call can fail with [`Error::Unavailable`] if the node doesn't respond, and with [`Error::Denied`], [`Error::Protocol`]
 /// and [`Error::Refused`]. A refusal may be temporary, as from an overloaded node: see [`Error::is_retryable`].
-/// Changes and [`drain_plan`](Self::drain_plan) can also fail with [`Error::OutcomeUnknown`]. [`Error::may_have_taken_effect`] tells whether
+/// Changes can also fail with [`Error::OutcomeUnknown`]. [`Error::may_have_taken_effect`] tells whether
 /// a failed change may have taken effect, also after [`Error::Refused`].
 #[derive(Debug, Clone)]
 pub struct Admin {

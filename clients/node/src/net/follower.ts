@@ -157,7 +157,7 @@ export class Follower {
     const reply = new Reply(response, requestId);
     if (reply.problem !== undefined) {
       const { status, code, detail } = reply.problem;
-      if (status >= 500 || status === 429) return { failure: detail };
+      if (status >= 500 || status === 408 || status === 429) return { failure: detail };
       if (status === 401 || status === 403) return new DeniedError(messageOf(reply.problem), { code, requestId });
       return new ProtocolError(`${address} responded with: ${detail}`, { requestId });
     }

@@ -130,7 +130,7 @@ class Follower:
         if problem := Reply(response, response.headers.get("x-request-id", "")).problem:
             if problem.status in (401, 403):
                 raise problem.error(DeniedError)
-            if problem.status == 429 or problem.status >= 500:
+            if problem.status in (408, 429) or problem.status >= 500:
                 raise AttemptError(Failure.NOT_DONE, problem.detail)
             raise protocol_error(f"{address} responded with {problem.detail!r}")
         try:

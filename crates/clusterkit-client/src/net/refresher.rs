@@ -167,7 +167,7 @@ impl TopologyRefresher {
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => {
                 Err(PollError::Denied(Error::Denied { problem: problem(&response, "") }))
             }
-            status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+            status if status.is_server_error() || matches!(status.as_u16(), 408 | 429) => {
                 Err(PollError::Failed(AttemptError::Refused(problem(&response, ""))))
             }
             _ => {

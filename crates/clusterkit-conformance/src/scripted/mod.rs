@@ -219,6 +219,9 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
     client.fails("connect", json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": 200}), "unavailable").await;
     let seeds = [&cluster.addrs["n1"], &cluster.addrs["n2"]];
     client.ok("connect", json!({"seeds": seeds, "deadline_ms": DEADLINE_MS})).await;
+    // The timeout of a proxy says nothing about the server behind the proxy.
+    cluster.publish_text(StatusCode::REQUEST_TIMEOUT, "<html>");
+    client.fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": 200}), "unavailable").await;
     cluster.publish_text(StatusCode::OK, "<html>");
     client
         .fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS}), "protocol")
