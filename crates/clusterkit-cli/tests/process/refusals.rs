@@ -18,6 +18,14 @@ use crate::harness::{NodePlan, clusterkit, finish, formed, free_addr, plans, run
 /// Directory of the replicated partitions in a data directory.
 const PARTITIONS: &str = "/partitions/";
 
+/// Returns a command that runs `clusterkit` under a limit, such as `-n 64`.
+fn with_ulimit(limit: &str) -> std::process::Command {
+    let mut command = std::process::Command::new("/bin/sh");
+    command.env_clear().args(["-c", &format!("ulimit {limit} && exec \"$@\""), "sh"]);
+    command.arg(env!("CARGO_BIN_EXE_clusterkit"));
+    command
+}
+
 /// Returns every file below `dir` with its content. For files of partitions, which are large, it returns
 /// the modification time instead.
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -283,9 +291,8 @@ fn idle_clients_do_not_use_up_a_low_limit_of_open_files() {
     setrlimit(Resource::Nofile, Rlimit { current, ..own }).expect("within the hard limit");
     let home = tempfile::tempdir().expect("a directory");
     let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap", "--partitions", "1"]);
-    let mut limited = std::process::Command::new("/bin/sh");
-    limited.env_clear().args(["-c", &format!("ulimit -n {FILES_MAX} && exec \"$@\""), "sh"]);
-    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let mut limited = with_ulimit(&format!("-n {FILES_MAX}"));
+    limited.args(plan.args());
     let mut node = crate::harness::Running::start(limited, home.path(), "node-1");
     plan.wait_until("healthy");
     let _idle: Vec<_> =
@@ -299,9 +306,8 @@ fn idle_clients_do_not_use_up_a_low_limit_of_open_files() {
 fn a_low_hard_limit_of_open_files_is_refused_with_the_required_number() {
     let home = tempfile::tempdir().expect("a directory");
     let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap"]);
-    let mut limited = std::process::Command::new("/bin/sh");
-    limited.env_clear().args(["-c", "ulimit -n 64 && exec \"$@\"", "sh"]);
-    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let mut limited = with_ulimit("-n 64");
+    limited.args(plan.args());
     let refusal =
         format!("needs {} open files, but the limit of this process is 64", clusterkit_data::FILES_MAX + 256);
     let stderr = finish(limited).stderr;
@@ -312,9 +318,8 @@ fn a_low_hard_limit_of_open_files_is_refused_with_the_required_number() {
 fn a_limit_of_file_sizes_stops_a_node_with_an_error() {
     let home = tempfile::tempdir().expect("a directory");
     let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap"]);
-    let mut limited = std::process::Command::new("/bin/sh");
-    limited.env_clear().args(["-c", "ulimit -f 512 && exec \"$@\"", "sh"]);
-    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let mut limited = with_ulimit("-f 512");
+    limited.args(plan.args());
     let ended = finish(limited);
     assert!(ended.code == Some(1) && ended.stderr.contains("File too large"), "{ended:?}");
 }
@@ -322,8 +327,7 @@ fn a_limit_of_file_sizes_stops_a_node_with_an_error() {
 #[test]
 fn a_limit_of_file_sizes_is_reported_by_a_command_without_a_node() {
     let home = tempfile::tempdir().expect("a directory");
-    let mut limited = std::process::Command::new("/bin/sh");
-    limited.env_clear().env("HOME", home.path()).args(["-c", "ulimit -f 0 && exec \"$@\"", "sh"]);
-    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(["context", "add", "a", "--url", "127.0.0.1:1"]);
+    let mut limited = with_ulimit("-f 0");
+    limited.env("HOME", home.path()).args(["context", "add", "a", "--url", "127.0.0.1:1"]);
     finish(limited).assert_refused(1, "File too large");
 }
