@@ -45,7 +45,7 @@ type GraphResults struct {
 	LimitsReached     []GraphLimit `json:"limits_reached"`
 	MissingPartitions []int        `json:"missing_partitions"`
 	Examined          int64        // Number of nodes and edges that the query examined.
-	Indexes           []string     // Indexes that the query used.
+	Indexes           []string     // Indexes that the query used. Empty for a count.
 }
 
 // GraphGroup is the number of nodes or edges that have the same value of a property.

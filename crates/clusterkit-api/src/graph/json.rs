@@ -97,7 +97,7 @@ pub struct GraphResults {
     pub missing_partitions: BTreeSet<PartitionId>,
     /// Number of nodes and edges that the query examined.
     pub examined: u64,
-    /// Indexes that the query used.
+    /// Indexes that the query used. Empty for a count.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub indexes: BTreeSet<String>,
     /// Log position of each partition that the results reflect. The results are not a consistent snapshot.

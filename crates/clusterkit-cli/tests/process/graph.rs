@@ -249,6 +249,23 @@ fn long_paths_are_found_and_an_incomplete_search_names_its_limit() {
 }
 
 #[test]
+fn a_path_that_was_found_within_the_budget_has_all_its_nodes() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let chain = ["a", "b", "c", "d", "e", "f"];
+    for id in chain {
+        fine(&plan.http, "POST", "/v1/graph/nodes", &json!({ "id": id }));
+    }
+    for [from, to] in chain.array_windows() {
+        fine(&plan.http, "POST", "/v1/graph/edges", &json!({ "label": "L", "from": from, "to": to }));
+    }
+    // The search examines five edges, and the four nodes between them.
+    let query = json!({ "find": { "path": { "from": "a", "to": "f" } }, "budget": 9, "partial": true });
+    let found = fine(&plan.http, "POST", "/v1/graph/query", &query);
+    assert_eq!((ids(&found["nodes"]), &found["complete"]), (chain.to_vec(), &json!(true)));
+}
+
+#[test]
 fn a_query_with_too_many_results_is_refused_or_truncated() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
@@ -313,6 +330,21 @@ fn edges_to_other_nodes_do_not_fill_a_page() {
     assert_eq!((ids(&found["edges"]), &found["complete"]), (vec!["{a}150"], &json!(true)));
     let query = json!({ "find": { "edges": { "from": "a", "to": "n0", "limit": 1 } }, "budget": 100 });
     assert_eq!(ids(&fine(&plan.http, "POST", "/v1/graph/query", &query)["edges"]), ["{a}000"]);
+}
+
+#[test]
+fn a_partition_stops_at_the_first_element_beyond_the_budget() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    create_star(&plan);
+    let examined = |find| {
+        let query = json!({ "find": find, "budget": 10, "partial": true });
+        fine(&plan.http, "POST", "/v1/graph/query", &query)["examined"].as_u64()
+    };
+    let filter = json!({ "eq": { "property": "p", "value": 1 } });
+    assert_eq!(examined(json!({ "edges": { "filter": filter } })), Some(11));
+    assert_eq!(examined(json!({ "count": { "of": { "edges": {} }, "filter": filter } })), Some(11));
+    assert_eq!(examined(json!({ "count": { "of": "nodes" } })), Some(0), "partitions know their sizes");
 }
 
 #[test]

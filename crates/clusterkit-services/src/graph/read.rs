@@ -227,7 +227,7 @@ impl Reader<'_> {
             let GraphStats { nodes, edges } = stats.unwrap_or_default();
             let count = if *kind == ElementKind::Node { nodes } else { edges };
             let groups = vec![(PropertyValue::Null, count)];
-            return Ok(GraphPartitionResult::Counted { groups, cursor: None, examined: 1 });
+            return Ok(GraphPartitionResult::Counted { groups, cursor: None, examined: 0 });
         }
         // Values of different types can't be compared, so the groups are sorted by the encoded values.
         let mut groups: BTreeMap<Bytes, (PropertyValue, u64)> = BTreeMap::new();

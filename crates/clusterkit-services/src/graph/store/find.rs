@@ -252,6 +252,11 @@ impl PartitionReader<'_> {
         })
     }
 
+    /// Returns how many more rows a partition may examine in one read. One row beyond the budget shows that the budget is too small.
+    fn examined_max(&self, examined: u32) -> u32 {
+        (self.budget.saturating_sub(examined.into()) + 1).min(EXAMINED_AT_ONCE_MAX.into()) as u32
+    }
+
     /// Reads the results of one partition. If there is a limit, stops once it has so many, or about the maximum
     /// size of a response. With a `target`, keeps only the edges to this node.
     pub(super) async fn part(
@@ -271,7 +276,7 @@ impl PartitionReader<'_> {
                 None => limit.map_or(PAGE_MAX, |limit| limit - blocks.len() as u32),
             };
             let page =
-                PartitionPage { behind: behind.clone(), limit: left, examined_max: EXAMINED_AT_ONCE_MAX };
+                PartitionPage { behind: behind.clone(), limit: left, examined_max: self.examined_max(total) };
             let read = self.read(partition, &query(page)).await;
             // The next page continues here. Otherwise no page would get through a large partition.
             if let Some((position, index)) = last_read.take().filter(|_| self.is_partial && limit.is_some())
@@ -323,7 +328,7 @@ impl PartitionReader<'_> {
     ) -> Result<PartResult<Groups>> {
         let (mut all, mut total, mut behind) = (Groups::default(), 0_u32, None);
         loop {
-            let page = PartitionPage { behind, limit: u32::MAX, examined_max: EXAMINED_AT_ONCE_MAX };
+            let page = PartitionPage { behind, limit: u32::MAX, examined_max: self.examined_max(total) };
             let query = GraphPartitionQuery::Count { selection: selection.clone(), by: by.cloned(), page };
             let Reply { value: found, position, .. } = self.read(partition, &query).await?;
             let (groups, cursor, examined) = match found {

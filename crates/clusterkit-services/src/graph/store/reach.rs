@@ -14,6 +14,14 @@ use super::{PartResult, PartitionReader, QueryExecution};
 use crate::graph::limits::{ASKED_MAX, PATH_NODES_MAX, WALK_MAX};
 use crate::request::{Result, UNEXPECTED};
 
+/// How a read of nodes counts against the budget of the query.
+#[derive(Clone, Copy)]
+enum Cost {
+    Examined,
+    /// The nodes are on a path that was found within the budget. A stop would leave gaps in the path.
+    Free,
+}
+
 impl QueryExecution<'_> {
     /// Finds all nodes that can be reached, the nearest first.
     pub(super) async fn walk(&mut self, walk: &Walk) -> Result<()> {
@@ -66,7 +74,7 @@ impl QueryExecution<'_> {
         depth: u32,
     ) -> Result<Vec<ElementId>> {
         let mut added = Vec::new();
-        for (id, each) in self.nodes_of(ids, filter).await? {
+        for (id, each) in self.nodes_of(ids, filter, Cost::Examined).await? {
             match each {
                 ElementLookup::Block(block) => {
                     self.push(&block, depth)?;
@@ -118,7 +126,8 @@ impl QueryExecution<'_> {
             if next.contains(&to) {
                 break;
             }
-            let through = self.nodes_of(next.into_iter().collect(), walk.nodes.as_ref()).await?;
+            let through =
+                self.nodes_of(next.into_iter().collect(), walk.nodes.as_ref(), Cost::Examined).await?;
             reached = through
                 .into_iter()
                 .filter_map(|(id, each)| matches!(each, ElementLookup::Block(_)).then_some(id))
@@ -144,7 +153,7 @@ impl QueryExecution<'_> {
         }
         ids.reverse();
         edges.reverse();
-        let mut found = self.nodes_of(ids.clone(), None).await?;
+        let mut found = self.nodes_of(ids.clone(), None, Cost::Free).await?;
         for (depth, id) in ids.into_iter().enumerate() {
             match found.remove(&id) {
                 Some(ElementLookup::Block(block)) => {
@@ -189,10 +198,11 @@ impl QueryExecution<'_> {
         &mut self,
         ids: Vec<ElementId>,
         filter: Option<&Filter>,
+        cost: Cost,
     ) -> Result<BTreeMap<ElementId, ElementLookup>> {
         let reader = self.reader;
         let groups = reader.grouped(&ids)?.into_iter();
-        let parts = groups.map(|(partition, ids)| (partition, reader.nodes_in(partition, ids, filter)));
+        let parts = groups.map(|(partition, ids)| (partition, reader.nodes_in(partition, ids, filter, cost)));
         let (parts, _) = self.accept_all(parts).await?;
         Ok(parts.into_iter().flatten().collect())
     }
@@ -204,8 +214,12 @@ impl PartitionReader<'_> {
         partition: PartitionId,
         mut ids: Vec<ElementId>,
         filter: Option<&Filter>,
+        cost: Cost,
     ) -> Result<PartResult<Vec<(ElementId, ElementLookup)>>> {
-        let examined = u32::try_from(ids.len()).expect("the number is limited");
+        let examined = match cost {
+            Cost::Examined => u32::try_from(ids.len()).expect("the number is limited"),
+            Cost::Free => 0,
+        };
         let mut all = Vec::new();
         loop {
             let (kind, filter) = (ElementKind::Node, filter.cloned());
