@@ -4,6 +4,7 @@
 //! continues them.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -44,6 +45,19 @@ fn by_wall(status: QueueStatus) -> QueueStatus {
     QueueStatus { ready_since: status.ready_since.map(since), ..status }
 }
 
+/// Keeps the queues with the most jobs if there are too many, so that abandoned queues don't silence the alerts of others.
+fn fullest<N>(mut queues: Vec<(N, QueueStatus)>) -> Vec<(N, QueueStatus)> {
+    if queues.len() > MEASURED_QUEUES_MAX {
+        queues.sort_by_key(|(_, QueueStatus { counts, totals, .. })| {
+            let jobs = counts.blocked + counts.dead + counts.delayed + counts.leased + counts.ready;
+            Reverse((jobs, totals.enqueued))
+        });
+        queues.truncate(MEASURED_QUEUES_MAX);
+        queues.shrink_to_fit();
+    }
+    queues
+}
+
 impl QueueMeasures {
     /// Counts a request that exceeded the rate limit of a queue. With too many queues, drops the count that changed longest
     /// ago, because this node doesn't learn of deleted queues.
@@ -75,13 +89,18 @@ impl QueueMeasures {
                     continue;
                 }
                 if let Ok(queues) = store.everything(partition, &options).await {
-                    let queues = queues.into_iter().take(MEASURED_QUEUES_MAX);
-                    let queues =
-                        queues.map(|(namespace, name, status)| (label(&namespace, &name), by_wall(status)));
-                    self.0.lock().partitions.insert(partition, (applied, queues.collect()));
+                    let queues = queues
+                        .into_iter()
+                        .map(|(namespace, name, status)| (label(&namespace, &name), by_wall(status)));
+                    self.store(partition, applied, queues.collect());
                 }
             }
         }
+    }
+
+    fn store(&self, partition: PartitionId, applied: u64, queues: Vec<(String, QueueStatus)>) {
+        let queues = fullest(queues);
+        self.0.lock().partitions.insert(partition, (applied, queues));
     }
 
     /// Returns the metrics.
@@ -90,10 +109,9 @@ impl QueueMeasures {
         // This node may lead several lanes of a queue.
         let mut queues: BTreeMap<&String, QueueStatus> = BTreeMap::new();
         for (name, status) in found.partitions.values().flat_map(|(_, queues)| queues) {
-            if queues.len() < MEASURED_QUEUES_MAX || queues.contains_key(name) {
-                queues.entry(name).and_modify(|known| known.add(status)).or_insert(*status);
-            }
+            queues.entry(name).and_modify(|known| known.add(status)).or_insert(*status);
         }
+        let queues = fullest(queues.into_iter().collect());
         let rows = |value: fn(&QueueStatus) -> u64| -> Vec<(Cow<'static, str>, u64)> {
             queues.iter().map(|(name, status)| ((*name).clone().into(), value(status))).collect()
         };
@@ -173,22 +191,44 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_limit_of_measured_queues_does_not_count_lanes() {
+    /// Returns queues with these numbers as their names, and `ready` jobs each.
+    fn queues(numbers: impl IntoIterator<Item = usize>, ready: u64) -> Vec<(String, QueueStatus)> {
         let status = QueueStatus {
             settings: QueueSettings::default(),
-            counts: JobCounts { ready: 1, ..JobCounts::default() },
+            counts: JobCounts { ready, ..JobCounts::default() },
             totals: JobTotals::default(),
             ready_since: None,
             now: LogTime(0),
         };
-        let queues: Vec<_> = (0..=MEASURED_QUEUES_MAX).map(|number| (number.to_string(), status)).collect();
+        numbers.into_iter().map(|number| (number.to_string(), status)).collect()
+    }
+
+    /// Returns the numbers of ready jobs that a node reports if it leads partitions with these queues.
+    fn reported(partitions: impl IntoIterator<Item = Vec<(String, QueueStatus)>>) -> Vec<u64> {
         let measures = QueueMeasures::default();
-        measures.0.lock().partitions.extend([0, 1].map(|lane| (PartitionId(lane), (0, queues.clone()))));
+        for (partition, queues) in (0..).zip(partitions) {
+            measures.store(PartitionId(partition), 0, queues);
+        }
         let MetricValue::Gauges { rows, .. } = measures.measures().remove(0).value else {
             panic!("no gauge")
         };
-        assert_eq!(rows.iter().map(|(_, ready)| *ready).collect::<Vec<_>>(), [2; MEASURED_QUEUES_MAX]);
+        rows.into_iter().map(|(_, ready)| ready).collect()
+    }
+
+    #[test]
+    fn the_limit_of_measured_queues_does_not_count_lanes() {
+        let lane = queues(0..=MEASURED_QUEUES_MAX, 1);
+        assert_eq!(reported([lane.clone(), lane]), [2; MEASURED_QUEUES_MAX]);
+    }
+
+    #[test]
+    fn empty_queues_do_not_hide_a_queue_with_jobs() {
+        let (empty, full) = (queues(0..MEASURED_QUEUES_MAX, 0), queues([9_999], 7));
+        let one_partition = vec![[empty.clone(), full.clone()].concat()];
+        for partitions in [one_partition, vec![empty, full]] {
+            let ready = reported(partitions);
+            assert_eq!((ready.iter().sum::<u64>(), ready.len()), (7, MEASURED_QUEUES_MAX));
+        }
     }
 
     #[test]

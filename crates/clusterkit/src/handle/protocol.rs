@@ -428,7 +428,7 @@ impl Protocol<'_> {
     /// Counts a client request that the program forwarded to node `to`, in the metric
     /// `clusterkit_forwarded_requests_total`.
     pub fn note_forwarded(self, to: &NodeId) {
-        self.ck.shared.counters.forwarded_to(to);
+        self.ck.shared.note_forwarded(to);
     }
 
     /// Reports that this node's replica of `partition` with this `uid` is damaged and no longer used. The

@@ -217,13 +217,19 @@ impl Counters {
     pub(crate) fn overran(&self, stage: handoff::Stage) {
         *self.overruns.lock().entry(stage).or_default() += 1;
     }
-
-    pub(crate) fn forwarded_to(&self, node: &NodeId) {
-        *self.forwarded.lock().entry(node.clone()).or_default() += 1;
-    }
 }
 
 impl Shared {
+    /// Counts a forwarded request. The first request to a node drops the counts of removed nodes.
+    pub(crate) fn note_forwarded(&self, to: &NodeId) {
+        let mut forwarded = self.counters.forwarded.lock();
+        if !forwarded.contains_key(to) {
+            let topology = self.topology();
+            forwarded.retain(|node, _| topology.nodes.contains_key(node));
+        }
+        *forwarded.entry(to.clone()).or_default() += 1;
+    }
+
     /// Starts a task that the stop of the node waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // With a box, tokio's code for tasks is compiled once, and not for each caller.
@@ -428,7 +434,7 @@ impl Shared {
             return response;
         }
         if let Some(node) = &target.node {
-            self.counters.forwarded_to(node);
+            self.note_forwarded(node);
         }
         self.counters.forward_errors.fetch_add(u64::from(response.is_err()), Ordering::Relaxed);
         response
@@ -635,6 +641,17 @@ mod tests {
         std::assert_matches!(response, Err(CallError::NotSent { .. }));
         assert_eq!(shared.counters.forwarded.lock().len(), 0);
         assert_eq!(shared.counters.forward_errors.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn counts_of_forwarded_requests_do_not_pile_up_for_removed_nodes() {
+        let cluster = Cluster::start(1).await;
+        let shared = cluster.node(1).shared();
+        let [removed, new] = ["removed", "new"].map(|id| NodeId::new(id).unwrap());
+        for node in [&shared.node, &removed, &new] {
+            shared.note_forwarded(node);
+        }
+        assert_eq!(*shared.counters.forwarded.lock(), [(shared.node.clone(), 1), (new, 1)].into());
     }
 
     #[tokio::test(start_paused = true)]
