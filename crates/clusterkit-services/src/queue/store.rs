@@ -220,6 +220,11 @@ impl QueueStore {
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes: Some(1) };
             match self.run(partition, &command, options).await {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
+                // Enqueues to several lanes neither need their session nor renew it.
+                Err(expired @ ServiceError::Write(WriteError::SessionExpired)) => {
+                    let known = self.lane_count(queue, &for_reads(options)).await;
+                    lanes = known.ok().filter(|lanes| *lanes > 1).ok_or(expired)?;
+                }
                 response => return enqueued(partition, response?),
             }
             self.learn_lanes(&options.namespace, queue, lanes);

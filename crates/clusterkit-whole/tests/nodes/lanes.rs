@@ -10,8 +10,9 @@ use clusterkit_data::WriteError;
 use clusterkit_services::queue::LeaseRequest;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Progress};
+use serde_json::Value;
 
-use super::queue_http::{lane_leader, request, request_to, send, serve_with, with_lanes};
+use super::queue_http::{lane_leader, request, request_to, send, serve, serve_with, with_lanes};
 use super::{NODES, start};
 
 #[test]
@@ -197,6 +198,47 @@ fn an_enqueue_is_not_refused_for_good_while_a_lane_may_have_jobs_of_an_earlier_a
         let problem = without_first_lane("POST", "/enqueue/batch", &format!(r#"{{"jobs":[{jobs}]}}"#));
         assert!(problem.contains(r#""retryable":true"#) || problem.contains("outcome_unknown"), "{problem}");
     }
+}
+
+#[test]
+fn a_node_that_does_not_know_the_lanes_accepts_a_repeated_enqueue_of_an_expired_session() {
+    let restart_after = |cluster: &mut Cluster<ClusterKit>, minutes| {
+        cluster.kill(1);
+        cluster.run_for(Duration::from_mins(minutes));
+        cluster.start(1);
+        cluster.wait_until_up(1);
+    };
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(1);
+    send(&mut cluster, request("PUT", "", r#"{"lanes":2}"#));
+    let opened = send(&mut cluster, request_to("POST", "/v1/kv/sessions?key=jobs", ""));
+    let opened: Value = serde_json::from_str(&opened).unwrap();
+    let mut enqueue = request("POST", "/enqueue", r#"{"payload":1}"#);
+    let number = format!("{}.1", opened["session"].as_str().unwrap());
+    enqueue.headers_mut().insert("ck-request", number.parse().unwrap());
+    restart_after(&mut cluster, 9);
+    // The node learns the number of lanes, so the enqueue doesn't renew its session.
+    send(&mut cluster, request("GET", "/stats", ""));
+    send(&mut cluster, enqueue.clone());
+    restart_after(&mut cluster, 2);
+    send(&mut cluster, enqueue);
+    assert!(send(&mut cluster, request("GET", "/stats", "")).contains(r#""ready":1,"#));
+}
+
+#[test]
+fn the_list_of_queues_ignores_lanes_of_a_refused_change() {
+    let mut cluster =
+        Cluster::new(1, |environment| serve_with(environment.builder().partitions(4), environment));
+    cluster.form(1);
+    send(&mut cluster, request("POST", "/rate_limit", r#"{"capacity":100,"refill_rate":100}"#));
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":1,"idempotency_key":"a"}"#));
+    send(&mut cluster, request("POST", "/pop", "{}"));
+    let refused = cluster.request(1, request("PUT", "", r#"{"lanes":4}"#));
+    assert!(refused.unwrap().unwrap().status().is_client_error());
+    send(&mut cluster, request("POST", "/purge", ""));
+    send(&mut cluster, request("PUT", "", r#"{"lanes":2}"#));
+    let listed = send(&mut cluster, request_to("GET", "/v1/queues", ""));
+    assert!(listed.contains(r#""capacity":100,"#), "{listed}");
 }
 
 #[test]

@@ -355,13 +355,15 @@ impl QueueStore {
                 if self.partition(&name)? == partition {
                     queues.insert(name, status);
                 } else {
-                    lanes.push((name, status));
+                    lanes.push((name, partition, status));
                 }
             }
         }
-        for (name, lane) in lanes {
-            // Skip lanes whose queue is being deleted.
-            if let Some(status) = queues.get_mut(&name).filter(|status| status.settings.lanes > 1) {
+        for (name, partition, lane) in lanes {
+            // Skip lanes that a deletion or a failed change of the lanes has left behind.
+            if let Some(status) = queues.get_mut(&name)
+                && self.partitions(&name, status.settings.lanes).contains(&partition)
+            {
                 status.add(&lane);
             }
         }
