@@ -9,7 +9,7 @@ use clusterkit::{ClusterKit, HealthReason};
 use clusterkit_core::id::NodeId;
 use clusterkit_core::replica::Operation;
 use clusterkit_core::time::Instant;
-use clusterkit_core::topology::Partition;
+use clusterkit_core::topology::{Partition, Topology};
 
 use crate::limits::{SPACE_REPORT_EVERY, SPACE_REPORT_TIMEOUT, SPACE_REPORT_TTL};
 use crate::machine::StateMachine;
@@ -63,11 +63,12 @@ impl DiskSpaces {
     /// health.
     pub(crate) fn update(&mut self, shared: &Arc<Shared>, node: &ClusterKit, own: DiskSpace) {
         let must_report = self.handle_own(shared.clock.now(), own);
-        node.protocol().set_health_reasons(self.health_reasons());
+        let topology = node.topology();
+        node.protocol().set_health_reasons(self.health_reasons(&topology));
         if !must_report {
             return;
         }
-        let (body, topology) = (wire::encode(&Request::Space(own)), node.topology());
+        let body = wire::encode(&Request::Space(own));
         let others = topology.nodes.keys().filter(|id| **id != self.me && topology.is_live(id));
         for to in others {
             let (to, stop, node, body) = (to.clone(), shared.stop.clone(), node.clone(), body.clone());
@@ -116,21 +117,26 @@ impl DiskSpaces {
     }
 
     /// Returns the problems with disk space that the health of this node shows.
-    fn health_reasons(&self) -> Vec<HealthReason> {
+    fn health_reasons(&self, topology: &Topology) -> Vec<HealthReason> {
         let others = self.others.iter().map(|(node, (space, _))| (node, space));
-        others.chain([(&self.me, &self.own)]).filter_map(|(node, space)| health_reason(node, space)).collect()
+        others
+            .chain([(&self.me, &self.own)])
+            .filter_map(|(node, space)| health_reason(topology, node, space))
+            .collect()
     }
 }
 
-fn health_reason(node: &NodeId, space: &DiskSpace) -> Option<HealthReason> {
+fn health_reason(topology: &Topology, node: &NodeId, space: &DiskSpace) -> Option<HealthReason> {
+    // A full disk stops writes only to partitions in which its node is in sync.
+    let is_needed = || topology.partitions.iter().any(|record| record.in_sync.contains(node));
     let (node, free_bytes) = (node.clone(), space.free_bytes);
     match space.level {
         SpaceLevel::Ample => None,
-        SpaceLevel::Scarce => {
-            Some(HealthReason::DiskScarce { node, free_bytes, reserve_bytes: space.reserve_bytes })
-        }
-        SpaceLevel::Low | SpaceLevel::Exhausted => {
+        SpaceLevel::Low | SpaceLevel::Exhausted if is_needed() => {
             Some(HealthReason::DiskFull { node, free_bytes, needed_bytes: space.resume_bytes() })
+        }
+        SpaceLevel::Scarce | SpaceLevel::Low | SpaceLevel::Exhausted => {
+            Some(HealthReason::DiskScarce { node, free_bytes, reserve_bytes: space.reserve_bytes })
         }
     }
 }

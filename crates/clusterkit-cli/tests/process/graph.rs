@@ -308,6 +308,14 @@ fn tiny_maps_count_by_their_memory_against_the_limits_of_a_query() {
     assert_eq!(ask(json!({ "count": { "of": "nodes", "by": "maps" } })).status(), 413);
     let page = ask(json!({ "nodes": {} })).json();
     assert_eq!((self::ids(&page["nodes"]).len(), page["next_cursor"].is_string()), (1, true));
+
+    // The nodes of a path count once, although they are read for the search and again for the results.
+    for [from, to] in ids.array_windows() {
+        fine(&plan.http, "POST", "/v1/graph/edges", &json!({ "label": "L", "from": from, "to": to }));
+    }
+    let path = ask(json!({ "path": { "from": "n0", "to": "n7" } }));
+    assert_eq!(path.status(), 200, "{}", path.body);
+    assert_eq!(self::ids(&path.json()["nodes"]), ids[..8]);
 }
 
 /// Creates the node `a`, with an edge to each of the nodes `n0` to `n199`.

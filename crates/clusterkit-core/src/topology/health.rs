@@ -109,7 +109,7 @@ pub enum HealthReason {
         /// Free space at which such writes are accepted again, in bytes.
         needed_bytes: u64,
     },
-    /// The disk of a node is getting full.
+    /// The disk of a node is getting full, or is full but stops no writes, because the node has no in-sync replica.
     DiskScarce {
         /// Node that is short of disk space.
         node: NodeId,
@@ -245,7 +245,7 @@ impl fmt::Display for HealthReason {
                 write!(
                     f,
                     "the disk of {node} is getting full ({free} MiB free): below {reserve} MiB, writes that \
-                     add data are refused; delete data or make room on the disk"
+                     add data to its replicas are refused; delete data or make room on the disk"
                 )
             }
             Self::HookOverran { node, stage, partition, partitions: 1 } => {

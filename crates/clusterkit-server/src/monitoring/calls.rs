@@ -21,6 +21,8 @@ const BUCKET_MICROS: [u64; 14] = [
 ];
 /// Operations that wait for jobs. Their duration says nothing about the cluster.
 const WAITING: [&str; 3] = ["queue.lease", "queue.pop", "queue.wait"];
+/// A client that gives up earlier says nothing about the cluster.
+const ABANDONED_DURATION_MIN: Duration = Duration::from_secs(1);
 
 /// A request that has ended.
 #[derive(Debug, Clone, Copy)]
@@ -115,6 +117,14 @@ impl CallMetrics {
         } else {
             measured.writes.observe(call.duration);
             *second.write_micros.entry(rounded_micros(call.duration)).or_default() += 1;
+        }
+    }
+
+    /// Counts a request whose client has given up like a timeout, if the client has waited long enough.
+    pub(crate) fn record_abandoned(&self, now: u64, call: FinishedCall) {
+        if call.duration >= ABANDONED_DURATION_MIN && !WAITING.contains(&call.operation) {
+            let error = if call.is_read { code::UNAVAILABLE } else { code::OUTCOME_UNKNOWN };
+            self.record(now, FinishedCall { error: Some(error), ..call });
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use clusterkit::PartitionId;
@@ -81,7 +81,9 @@ impl QueueMeasures {
         let options = RequestOptions::of_leader(MEASURE_INTERVAL);
         loop {
             rounds.tick().await;
-            let led = data.led_partitions();
+            // A node that is cut off doesn't learn that other nodes have taken over its partitions.
+            let is_current = data.node().is_some_and(|node| node.protocol().has_controller());
+            let led = if is_current { data.led_partitions() } else { BTreeSet::new() };
             self.0.lock().partitions.retain(|partition, _| led.contains(partition));
             for partition in led.into_iter().filter(|partition| data.is_writable(*partition)) {
                 let applied = data.applied_offset(partition).unwrap_or_default();

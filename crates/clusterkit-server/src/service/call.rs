@@ -4,7 +4,7 @@
 //! [`Caller::call`], and translate the [`Reply`](clusterkit_api::Reply) or the
 //! [`CallError`] back.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::http::Extensions;
 use clusterkit::PartitionId;
@@ -15,7 +15,7 @@ use clusterkit_api::kv::Batch;
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
 use futures_util::future::BoxFuture;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::admission::{ReadSize, TURN_MAX};
@@ -230,6 +230,23 @@ impl CallInfo {
     fn is_read(&self) -> bool {
         self.needs == Access::Verb(Verb::Read)
     }
+
+    fn finished(&self, error: Option<&CallError>) -> FinishedCall {
+        let (error, duration) = (error.map(CallError::code), self.begun.elapsed());
+        FinishedCall { operation: self.name, is_read: self.is_read(), error, duration }
+    }
+}
+
+/// Counts a request whose client gives up, which drops the request's future.
+struct AbandonGuard<'a> {
+    server: &'a Server,
+    request: &'a CallInfo,
+}
+
+impl Drop for AbandonGuard<'_> {
+    fn drop(&mut self) {
+        self.server.calls.record_abandoned(unix_seconds(), self.request.finished(None));
+    }
 }
 
 impl Caller {
@@ -281,14 +298,16 @@ impl Caller {
                 None => operation.run(call).await,
             }
         };
+        let guard = AbandonGuard { server: &self.server, request: &request };
         let result = result
             .await
             .map_err(|error| error.at(partition).explain(&self.server.ck, options.redirect.as_ref()));
+        std::mem::forget(guard);
         let error = match &result {
             Ok(output) => O::part_errors(output).find(|error| is_failure_of_cluster(error.code())),
             Err(error) => Some(error),
         };
-        self.record(&request, error);
+        self.server.calls.record(unix_seconds(), request.finished(error));
         result
     }
 
@@ -304,12 +323,6 @@ impl Caller {
         }
         let (options, memory) = (&options.request, memory.as_ref());
         Ok(Call { server, principal, client: *client, options, closing, memory })
-    }
-
-    fn record(&self, request: &CallInfo, error: Option<&CallError>) {
-        let (error, duration) = (error.map(CallError::code), request.begun.elapsed());
-        let call = FinishedCall { operation: request.name, is_read: request.is_read(), error, duration };
-        self.server.calls.record(unix_seconds(), call);
     }
 
     fn authorize(&self, request: &CallInfo, options: &CallOptions) -> Result<()> {

@@ -2,6 +2,7 @@
 //! emptied.
 
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit::HealthReason;
@@ -9,6 +10,7 @@ use clusterkit_api::kv::Write;
 use clusterkit_data::WriteError;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
+use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::Disk;
 
 use super::{NODES, Node, start};
@@ -28,11 +30,13 @@ fn formed(seed: u64) -> Cluster<Node> {
 
 /// Leaves this much free space on each disk.
 fn leave(cluster: &Cluster<Node>, free_bytes: u64) {
-    for disk in (1..=NODES).map(|number| cluster.disk(number)) {
-        disk.set_capacity_bytes(Some(u64::MAX));
-        let used = u64::MAX - disk.free_bytes(Path::new("/")).unwrap();
-        disk.set_capacity_bytes(Some(used + free_bytes));
-    }
+    (1..=NODES).for_each(|number| leave_on(cluster.disk(number), free_bytes));
+}
+
+fn leave_on(disk: &SimDisk, free_bytes: u64) {
+    disk.set_capacity_bytes(Some(u64::MAX));
+    let used = u64::MAX - disk.free_bytes(Path::new("/")).unwrap();
+    disk.set_capacity_bytes(Some(used + free_bytes));
 }
 
 fn key(number: u32) -> Bytes {
@@ -99,6 +103,25 @@ fn a_cluster_with_full_disks_can_be_read_and_emptied_and_then_accepts_data_again
     (1..=NODES).for_each(|number| cluster.disk(number).set_capacity_bytes(None));
     cluster
         .wait_until("the cluster is healthy", |cluster| cluster.node(3).unwrap().kit.health().is_healthy());
+}
+
+#[test]
+fn a_full_disk_without_replicas_does_not_make_the_cluster_unavailable() {
+    const EMPTY: u32 = NODES + 1;
+    let mut cluster = Cluster::new(1, |environment| {
+        let builder = environment.builder().partitions(4).holds_data(environment.number() != EMPTY);
+        start(environment.data().disk_reserve(RESERVE_BYTES), builder)
+    });
+    cluster.form(NODES);
+    cluster.start(EMPTY);
+    cluster.wait_until_up(EMPTY);
+    leave_on(cluster.disk(EMPTY), RESERVE_BYTES * 3 / 4);
+    cluster.run_for(Duration::from_secs(10));
+    put(&mut cluster, 0).unwrap();
+    for number in [1, EMPTY] {
+        let reasons = cluster.node(number).unwrap().kit.health().reasons;
+        std::assert_matches!(reasons[..], [HealthReason::DiskScarce { .. }]);
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod handoffs;
 mod lanes;
 mod long_polls;
 mod losses;
+mod metrics;
 mod queue_http;
 mod reads;
 mod slow_copies;

@@ -1,4 +1,4 @@
-//! Watches and metrics at nodes that can't reach other nodes.
+//! Watches at nodes that can't reach other nodes.
 
 use std::assert_matches;
 use std::collections::BTreeMap;
@@ -206,16 +206,4 @@ fn a_watch_ends_with_its_latest_position_although_no_key_has_changed() {
         events.lines().rev().find_map(|line| line.strip_prefix("id: ")).unwrap().to_owned()
     });
     assert_eq!(early, late);
-}
-
-#[test]
-fn the_metrics_of_a_node_that_is_cut_off_say_that_it_is_not_ready() {
-    let mut cluster = Cluster::new(1, serve);
-    cluster.form(3);
-    cluster.partition(&[&[1], &[2, 3]]);
-    cluster.run_for(Duration::from_secs(5));
-    let metrics = send(&mut cluster, request_to("GET", "/metrics", ""));
-    for expect in ["clusterkit_ready 0", r#"clusterkit_events_total{kind="node_failed"} 0"#] {
-        assert!(metrics.lines().any(|line| line == expect), "{expect}");
-    }
 }

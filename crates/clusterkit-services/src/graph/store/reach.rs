@@ -1,6 +1,7 @@
 //! Follows edges: finds all reachable nodes, and the shortest path between two nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use clusterkit_api::Reply;
 use clusterkit_api::graph::json::ReachedLimit;
@@ -153,6 +154,8 @@ impl QueryExecution<'_> {
         }
         ids.reverse();
         edges.reverse();
+        // The search has dropped the nodes that it has read, so they don't count twice.
+        self.reader.bytes.store(0, Ordering::Relaxed);
         let mut found = self.nodes_of(ids.clone(), None, Cost::Free).await?;
         for (depth, id) in ids.into_iter().enumerate() {
             match found.remove(&id) {
