@@ -33,6 +33,19 @@ fn a_session_of_another_cluster_is_refused() {
     assert_eq!(ask(&new.http, "PUT", "/v1/kv/k", &[&stale], "second").status(), 410);
 }
 
+/// Sessions of different partitions can have the same id, so such a request could reach the session of another user.
+#[test]
+fn a_write_without_a_partition_cannot_use_a_session() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for key in ["a", "b", "c"] {
+        let opened = ask(&plan.http, "POST", &format!("/v1/kv/sessions?key={key}"), &[], "").json();
+        let number = format!("ck-request: {}.1", opened["session"].as_str().expect("a session"));
+        let reply = ask(&plan.http, "POST", "/v1/graph/operations", &[JSON, &number], r#"{"operations":[]}"#);
+        assert_eq!(reply.status(), 400, "{}", reply.body);
+    }
+}
+
 #[test]
 fn invalid_requests_get_the_right_error_code_and_change_nothing() {
     let home = tempfile::tempdir().expect("a directory");

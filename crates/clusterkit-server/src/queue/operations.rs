@@ -18,7 +18,7 @@ use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::time::Instant;
 
 use super::wait::{lease_ready, wait_for_job};
-use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, invalid, operations};
+use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, operations};
 
 impl From<QueueRefusal> for CallError {
     fn from(refusal: QueueRefusal) -> Self {
@@ -187,11 +187,6 @@ fn change_error(action: QueueAction, error: CallError) -> CallError {
 
 async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
     QueueLimit::Jobs.check(request.jobs.len(), JOBS_MAX)?;
-    if call.options.session.is_some() && request.partition(call.server).is_none() {
-        return Err(invalid(
-            "the jobs are in several partitions; split the request, or send it without a session",
-        ));
-    }
     let Settle { jobs, action } = request;
     // Jobs can be in several partitions, and no node leads all of them.
     let options = RequestOptions { forward: true, ..call.options.clone() };

@@ -12,7 +12,7 @@ use clusterkit::http::{ClientId, PortClosing, RequestMemory};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_api::code;
 use clusterkit_api::kv::Batch;
-use clusterkit_data::SessionId;
+use clusterkit_data::{SessionId, WriteError};
 use clusterkit_services::RequestOptions;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
@@ -223,6 +223,8 @@ struct CallInfo {
     kind: OperationKind,
     needs: Access,
     partition: Option<PartitionId>,
+    /// True if this node knew the partitions of the cluster before it computed `partition`.
+    is_formed: bool,
     begun: Instant,
 }
 
@@ -277,6 +279,7 @@ impl Caller {
     /// Carries out a request of a client, if the client may send it. This is the only place that authorizes operations:
     /// all parts of a request are in its namespace, and nodes forward only requests that have passed here.
     pub(crate) async fn call<O: Operation>(&self, operation: O, options: &CallOptions) -> Result<O::Output> {
+        let is_formed = self.server.data.partition_count().is_some();
         let (needs, partition) = (operation.needs(), operation.partition(&self.server));
         let request = CallInfo {
             name: O::NAME,
@@ -284,6 +287,7 @@ impl Caller {
             kind: O::KIND,
             needs,
             partition,
+            is_formed,
             begun: Instant::now(),
         };
         let result = async {
@@ -360,14 +364,18 @@ impl Caller {
     }
 }
 
-/// Refuses a request of a session for another partition than the one that the session is with. While this node doesn't know the
-/// partition, the operation itself reports that the cluster has not formed.
+/// Refuses a write of a session unless it is for the session's partition. Only that partition was checked with the signature,
+/// and another partition may have a session of another user with the same id.
 fn check_session(request: &CallInfo, session: PartitionId) -> Result<()> {
-    match (request.kind, request.partition.filter(|partition| *partition != session)) {
+    match (request.kind, request.partition) {
         (OperationKind::Write, _) => {
             Err(invalid("this request can't be part of a session; send it without a session"))
         }
-        (OperationKind::SessionWrite, Some(other)) => {
+        (OperationKind::SessionWrite, None) if !request.is_formed => Err(WriteError::NoPartition.into()),
+        (OperationKind::SessionWrite, None) => Err(invalid(
+            "a request in a session has to change exactly one partition; split the request, or send it without a session",
+        )),
+        (OperationKind::SessionWrite, Some(other)) if other != session => {
             Err(invalid(format!("the session is for {session}, not {other}; open a session for {other}")))
         }
         (OperationKind::Read | OperationKind::SessionWrite, _) => Ok(()),
