@@ -165,7 +165,7 @@ pub struct ExecuteRequest {
     #[prost(string, tag = "2")]
     pub namespace: ::prost::alloc::string::String,
     /// Options of the write. ACK_LEADER is not allowed, because it returns no result. With a session request,
-    /// the session must belong to the partition of the operations, and all new nodes and edges need an id.
+    /// the session must belong to the partition of the operations, and all new nodes need an id.
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<super::super::kv::v1::WriteOptions>,
 }
@@ -233,7 +233,8 @@ pub struct QueryRequest {
     pub query: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub namespace: ::prost::alloc::string::String,
-    /// Id of a node. If set, only the partition of this node is queried. Ignored by queries that name their start.
+    /// Id of a node. If set, only the partition of this node is queried. Ignored by queries that name their start,
+    /// and by `Explain`.
     #[prost(string, tag = "3")]
     pub near: ::prost::alloc::string::String,
     /// Options of the read, applied to each partition separately. `min_index` is not allowed, because it applies
@@ -269,7 +270,7 @@ pub struct QueryResponse {
     /// Number of nodes and edges that were examined.
     #[prost(uint64, tag = "8")]
     pub examined: u64,
-    /// Indexes that were used.
+    /// Indexes that were used. Empty for a count.
     #[prost(string, repeated, tag = "9")]
     pub indexes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Position of each partition's response. Each one is as recent as requested, but together they are not a

@@ -309,7 +309,7 @@ pub struct WriteResponse {
     /// Position of the write in the history of the partition.
     #[prost(message, optional, tag = "2")]
     pub place: ::core::option::Option<Place>,
-    /// True if the request had already taken effect. The response is then that of the first attempt.
+    /// True if the request had already taken effect. Except for `place`, the response is then that of the first attempt.
     #[prost(bool, tag = "3")]
     pub replayed: bool,
 }
@@ -454,7 +454,7 @@ pub struct AtomicWriteResponse {
     /// Position of the writes in the history of the partition.
     #[prost(message, optional, tag = "2")]
     pub place: ::core::option::Option<Place>,
-    /// True if the request had already taken effect. The response is then that of the first attempt.
+    /// True if the request had already taken effect. Except for `place`, the response is then that of the first attempt.
     #[prost(bool, tag = "3")]
     pub replayed: bool,
 }

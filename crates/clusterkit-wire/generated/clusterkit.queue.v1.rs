@@ -158,7 +158,7 @@ pub struct ExtendRequest {
     /// The leased jobs, from any queues of the namespace.
     #[prost(message, repeated, tag = "1")]
     pub jobs: ::prost::alloc::vec::Vec<HeldJob>,
-    /// New duration of the leases from now on, in milliseconds.
+    /// New duration of the leases from now on, in milliseconds. Required.
     #[prost(uint64, tag = "2")]
     pub visibility_ms: u64,
     /// Namespace of the queues. Default: `default`.
@@ -288,7 +288,7 @@ pub struct RateLimit {
     /// Maximum number of tokens. A new bucket is full.
     #[prost(uint32, tag = "1")]
     pub capacity: u32,
-    /// Number of tokens that are added each second.
+    /// Number of tokens that are added each second. Rounded to a multiple of 0.001.
     #[prost(double, tag = "2")]
     pub refill_rate: f64,
 }
@@ -309,7 +309,7 @@ pub struct PeekRequest {
     /// Namespace of the queue. Default: `default`.
     #[prost(string, tag = "5")]
     pub namespace: ::prost::alloc::string::String,
-    /// True to return all jobs in order of arrival, whatever their state. Overrides `dead`.
+    /// True to return all jobs in any state, lane by lane, in order of arrival. Overrides `dead`.
     #[prost(bool, tag = "6")]
     pub all: bool,
 }
@@ -356,7 +356,7 @@ pub struct Job {
     /// Group of the job. Empty: no group.
     #[prost(bytes = "bytes", tag = "11")]
     pub group: ::prost::bytes::Bytes,
-    /// Number of expired leases of the job. With the tenth, the job becomes dead.
+    /// Number of expired leases of the job. With the tenth, the job becomes dead, unless its retries are unlimited.
     #[prost(uint32, tag = "12")]
     pub lost_leases: u32,
 }
