@@ -13,12 +13,12 @@ use clusterkit_api::queue::{
     QueueAttributes, QueueLimit, QueueName, QueueRefusal, QueueSetting, QueueStatus, SetQueueAttributes,
     Settle, SettleAction, SettleOutcome, WaitForJob,
 };
-use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness};
+use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness, is_session_key};
 use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::time::Instant;
 
 use super::wait::{lease_ready, wait_for_job};
-use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, operations};
+use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, invalid, operations};
 
 impl From<QueueRefusal> for CallError {
     fn from(refusal: QueueRefusal) -> Self {
@@ -80,6 +80,12 @@ operations! {
 }
 
 async fn enqueue(Enqueue { queue, jobs }: Enqueue, call: Call<'_>) -> Result<Vec<(JobHandle, bool)>> {
+    // Otherwise a client could make the job of another user's session look like a duplicate.
+    if jobs.iter().any(|job| job.key.as_deref().is_some_and(is_session_key)) {
+        return Err(invalid(
+            "the idempotency key has a form that is reserved for sessions; use a key that doesn't start with a NUL byte",
+        ));
+    }
     let enqueued = call.server.queue.enqueue(&queue, jobs, call.options).await;
     let error = match &enqueued {
         Err(ServiceError::PartlyRefused(error)) => Some(&**error),

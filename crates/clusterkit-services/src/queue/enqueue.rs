@@ -83,7 +83,7 @@ impl Changes<'_, '_> {
             (delay, _) => JobState::Delayed { until: LogTime(now.0.saturating_add(delay)) },
         };
         let retries_max = new.retries_max.unwrap_or(queue.settings.retries_max);
-        let key = new.key.clone().filter(|key| !is_of_request(key));
+        let key = new.key.clone().filter(|key| !is_session_key(key));
         let job = Job {
             state,
             priority: new.priority,
@@ -107,7 +107,7 @@ impl Changes<'_, '_> {
         if let Some(before) = before {
             self.state.delete(row::timer(before.until, &due));
         }
-        let lifetime = if is_of_request(key) {
+        let lifetime = if is_session_key(key) {
             REQUEST_KEY_LIFETIME
         } else if key.starts_with(SHORT_KEY_PREFIX) {
             SHORT_KEY_LIFETIME
@@ -127,9 +127,11 @@ fn count<'a>(jobs: impl Iterator<Item = &'a NewJob>) -> u64 {
     jobs.filter(|job| job.key.as_ref().is_none_or(|key| keys.insert(key))).count() as u64
 }
 
-/// Returns true if the key was derived from a request of a session. Such a key outlives its job, because the
-/// request may be repeated. The first byte alone doesn't tell: a random binary key of a user can have it, too.
-fn is_of_request(key: &[u8]) -> bool {
+/// Returns true if an idempotency key has the form of those that are derived from requests of sessions. Such a key
+/// outlives its job, because the request may be repeated. Don't accept such keys from clients.
+#[must_use]
+pub fn is_session_key(key: &[u8]) -> bool {
+    // The first byte isn't enough: a random binary key of a user can have it, too.
     let [REQUEST_KEY, numbers @ ..] = key else { return false };
     let is_number = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
     let mut parts = numbers.split(|byte| *byte == b'.');

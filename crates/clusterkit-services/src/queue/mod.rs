@@ -45,6 +45,7 @@ use clusterkit_api::queue::*;
 use clusterkit_core::replica::LogTime;
 use clusterkit_data::{LogEntry, Transaction};
 
+pub use enqueue::is_session_key;
 pub use store::{JobPage, LeaseRequest, QueueStore, Readiness, ReadyWatch};
 
 pub(crate) use read::query;

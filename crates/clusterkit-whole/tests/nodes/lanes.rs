@@ -225,6 +225,15 @@ fn a_node_that_does_not_know_the_lanes_accepts_a_repeated_enqueue_of_an_expired_
     assert!(send(&mut cluster, request("GET", "/stats", "")).contains(r#""ready":1,"#));
 }
 
+/// Otherwise a client could make the job of another user's session look like a duplicate.
+#[test]
+fn a_client_cannot_use_the_idempotency_keys_of_sessions() {
+    let mut cluster = with_lanes(2);
+    let forged = request("POST", "/enqueue", r#"{"payload":1,"idempotency_key":"\u00001.2.1.0"}"#);
+    assert_eq!(cluster.request(1, forged).unwrap().unwrap().status(), 400);
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":1,"idempotency_key":"\u0000other"}"#));
+}
+
 #[test]
 fn the_list_of_queues_ignores_lanes_of_a_refused_change() {
     let mut cluster =
