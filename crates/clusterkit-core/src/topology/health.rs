@@ -244,7 +244,7 @@ impl fmt::Display for HealthReason {
                 let (free, reserve) = (free_bytes >> 20, reserve_bytes >> 20);
                 write!(
                     f,
-                    "the disk of {node} is getting full ({free} MiB free): below {reserve} MiB, writes that \
+                    "the disk of {node} is short of space ({free} MiB free): below {reserve} MiB, writes that \
                      add data to its replicas are refused; delete data or make room on the disk"
                 )
             }

@@ -21,6 +21,8 @@ const BUCKET_MICROS: [u64; 14] = [
 ];
 /// Operations that wait for jobs. Their duration says nothing about the cluster.
 const WAITING: [&str; 3] = ["queue.lease", "queue.pop", "queue.wait"];
+/// Operations that can take seconds in a healthy cluster, because they cover much data.
+const BULK: [&str; 4] = ["graph.check", "graph.query", "kv.delete_prefix", "queue.change"];
 /// A client that gives up earlier says nothing about the cluster.
 const ABANDONED_DURATION_MIN: Duration = Duration::from_secs(1);
 
@@ -122,7 +124,8 @@ impl CallMetrics {
 
     /// Counts a request whose client has given up like a timeout, if the client has waited long enough.
     pub(crate) fn record_abandoned(&self, now: u64, call: FinishedCall) {
-        if call.duration >= ABANDONED_DURATION_MIN && !WAITING.contains(&call.operation) {
+        let may_be_slow = WAITING.contains(&call.operation) || BULK.contains(&call.operation);
+        if call.duration >= ABANDONED_DURATION_MIN && !may_be_slow {
             let error = if call.is_read { code::UNAVAILABLE } else { code::OUTCOME_UNKNOWN };
             self.record(now, FinishedCall { error: Some(error), ..call });
         }
@@ -185,6 +188,19 @@ fn rounded_micros(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_abandoned_request_is_no_failure_if_its_operation_may_be_slow() {
+        let metrics = CallMetrics::default();
+        for operation in ["queue.lease", "kv.delete_prefix", "kv.write"] {
+            let call =
+                FinishedCall { operation, is_read: false, error: None, duration: ABANDONED_DURATION_MIN };
+            metrics.record_abandoned(0, call);
+        }
+        let stats = metrics.0.lock();
+        assert_eq!(stats.by_operation, [("kv.write", 1)].into());
+        assert_eq!(stats.by_error, [("outcome_unknown", 1)].into());
+    }
 
     fn call(operation: &'static str, millis: u64, error: Option<Code>) -> FinishedCall {
         FinishedCall {

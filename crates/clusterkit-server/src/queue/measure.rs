@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clusterkit::PartitionId;
@@ -29,6 +29,8 @@ pub(crate) struct QueueMeasures(Arc<Mutex<QueueSamples>>);
 struct QueueSamples {
     /// For each partition the applied offset, and the queues at that offset.
     partitions: BTreeMap<PartitionId, (u64, Vec<(String, QueueStatus)>)>,
+    /// True if this node has no controller. Other nodes may then have taken over its partitions, so it reports no queues.
+    is_outdated: bool,
     /// Requests that exceeded the rate limit, and the time of the last such request, by queue.
     rejected: BTreeMap<String, (u64, Instant)>,
 }
@@ -81,9 +83,8 @@ impl QueueMeasures {
         let options = RequestOptions::of_leader(MEASURE_INTERVAL);
         loop {
             rounds.tick().await;
-            // A node that is cut off doesn't learn that other nodes have taken over its partitions.
-            let is_current = data.node().is_some_and(|node| node.protocol().has_controller());
-            let led = if is_current { data.led_partitions() } else { BTreeSet::new() };
+            self.0.lock().is_outdated = !data.node().is_some_and(|node| node.protocol().has_controller());
+            let led = data.led_partitions();
             self.0.lock().partitions.retain(|partition, _| led.contains(partition));
             for partition in led.into_iter().filter(|partition| data.is_writable(*partition)) {
                 let applied = data.applied_offset(partition).unwrap_or_default();
@@ -110,7 +111,9 @@ impl QueueMeasures {
         let found = self.0.lock();
         // This node may lead several lanes of a queue.
         let mut queues: BTreeMap<&String, QueueStatus> = BTreeMap::new();
-        for (name, status) in found.partitions.values().flat_map(|(_, queues)| queues) {
+        for (name, status) in
+            found.partitions.values().filter(|_| !found.is_outdated).flat_map(|(_, queues)| queues)
+        {
             queues.entry(name).and_modify(|known| known.add(status)).or_insert(*status);
         }
         let queues = fullest(queues.into_iter().collect());

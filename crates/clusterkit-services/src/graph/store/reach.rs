@@ -157,6 +157,7 @@ impl QueryExecution<'_> {
         // The search has dropped the nodes that it has read, so they don't count twice.
         self.reader.bytes.store(0, Ordering::Relaxed);
         let mut found = self.nodes_of(ids.clone(), None, Cost::Free).await?;
+        let node_count = ids.len();
         for (depth, id) in ids.into_iter().enumerate() {
             match found.remove(&id) {
                 Some(ElementLookup::Block(block)) => {
@@ -168,7 +169,7 @@ impl QueryExecution<'_> {
             }
         }
         // If none of the nodes exists, there is no path.
-        if !self.results.nodes.is_empty() {
+        if self.results.dangling.len() < node_count {
             self.results.edges = edges;
         }
         Ok(())
