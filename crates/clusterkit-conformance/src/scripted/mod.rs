@@ -403,14 +403,15 @@ async fn a_write_that_spans_a_switch_of_clusters_leaves_no_session_behind(langua
     let switch = async {
         until(|| cluster.seen().len() > 1).await;
         cluster.id = "new";
-        // The key `a` moves to partition 1, and `b` stays in partition 0.
-        cluster.publish(1_000, "crc16-slots", &[("n3", 1_000), ("n3", 1_000)]);
-        until_n3_leads(&client).await;
+        // The key `a` moves to partition 1, and `b` stays in partition 0. The leader stays: with another one, the client
+        // would cancel an attempt in progress, and the outcome of the write would be unknown.
+        cluster.publish(1_000, "crc16-slots", &[("n1", 1), ("n1", 1)]);
+        until_route_has(&client, "partition", 1.into()).await;
         switched.get_or_init(|| ());
     };
     tokio::join!(client.ok("put", put_a()), switch);
     client.ok("put", json!({"key": "b", "value": "x"})).await;
-    assert!(cluster.lines().contains(&"n3 POST /v1/kv/sessions?key=b direct".to_owned()));
+    assert!(cluster.lines().contains(&"n1 POST /v1/kv/sessions?key=b direct".to_owned()));
 }
 
 async fn a_client_switches_to_a_new_cluster_with_the_same_route_version(language: Language) {
@@ -418,12 +419,12 @@ async fn a_client_switches_to_a_new_cluster_with_the_same_route_version(language
     let client = connect(&language, &cluster).await;
     cluster.id = "new";
     cluster.publish(1, "crc16-slots", &[("n3", 1)]);
-    until_n3_leads(&client).await;
+    until_route_has(&client, "leader", "n3".into()).await;
 }
 
-/// Waits until the client's topology names `n3` as the leader for the key `a`.
-async fn until_n3_leads(client: &Driver) {
-    while client.ok("route", json!({"key": "a"})).await["leader"] != "n3" {
+/// Waits until a field of the client's route for the key `a` has this value.
+async fn until_route_has(client: &Driver, field: &str, value: Value) {
+    while client.ok("route", json!({"key": "a"})).await[field] != value {
         tokio::time::sleep(20 * POLL_INTERVAL).await;
     }
 }
@@ -436,7 +437,7 @@ async fn a_client_switches_to_a_recovered_cluster_at_the_same_addresses(language
     client.ok("put", put_a()).await;
     cluster.id = "recovered";
     cluster.publish(1_000, "crc16-slots", &[("n3", 1_000)]);
-    until_n3_leads(&client).await;
+    until_route_has(&client, "leader", "n3".into()).await;
     // The sessions and log offsets of the old cluster mean nothing in the new one.
     client.ok("put", put_a()).await;
     client.ok("get", json!({"key": "a", "read": "session"})).await;
