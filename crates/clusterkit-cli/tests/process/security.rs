@@ -166,16 +166,42 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
 fn a_client_that_tries_a_token_and_hangs_up_is_in_the_audit_log() {
     let cluster = SecureCluster::start(1);
     eventually("the denial", || {
-        let mut stream = TcpStream::connect(&cluster.plans[0].http).expect("a connection");
-        stream
-            .write_all(b"GET /v1/kv/probe HTTP/1.1\r\nauthorization: Bearer ck_guess\r\n\r\n")
-            .expect("sent");
-        // The client gives up before the node has finished waiting for the token.
-        stream.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
-        drop(stream.read(&mut [0]));
-        let parts = ["clusterkit::audit", "GET /v1/kv/probe", "abandoned_with_unknown_token"];
-        cluster.nodes[0].stdout().lines().find(|line| parts.iter().all(|part| line.contains(part))).map(drop)
+        send_and_hang_up(&cluster, "GET /v1/kv/probe", "ck_guess");
+        find_audit_line(&cluster, &["GET /v1/kv/probe", "abandoned_with_unknown_token"])
     });
+}
+
+#[test]
+fn a_change_whose_token_is_not_confirmed_is_in_the_audit_log_with_its_user() {
+    let mut cluster = SecureCluster::start(2);
+    let user = cluster.user("ann", "kv:*:read");
+    let Credential::Token(token) = &user else { panic!("a token") };
+    eventually("the token", || (cluster.command(0, &user, &["kv", "scan"]).code == Some(0)).then_some(()));
+    cluster.nodes[1].kill();
+    eventually("the refusal", || {
+        cluster.send(0, &user, "DELETE /v1/users/bob", &[], b"");
+        find_audit_line(&cluster, &["user ann", "DELETE /v1/users/bob", "no_controller"])
+    });
+    eventually("the abandoned request", || {
+        send_and_hang_up(&cluster, "DELETE /v1/users/eve", token);
+        find_audit_line(&cluster, &["user ann", "DELETE /v1/users/eve", "abandoned"])
+    });
+}
+
+/// Sends a request to the first node, and gives up before the node has finished checking the token.
+fn send_and_hang_up(cluster: &SecureCluster, line: &str, token: &str) {
+    let mut stream = TcpStream::connect(&cluster.plans[0].http).expect("a connection");
+    let request = format!("{line} HTTP/1.1\r\nauthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(request.as_bytes()).expect("sent");
+    stream.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+    drop(stream.read(&mut [0]));
+}
+
+/// Returns a line with all `parts` from the audit log of the first node.
+fn find_audit_line(cluster: &SecureCluster, parts: &[&str]) -> Option<String> {
+    let log = cluster.nodes[0].stdout();
+    let mut audit = log.lines().filter(|line| line.contains("clusterkit::audit"));
+    audit.find(|line| parts.iter().all(|part| line.contains(part))).map(str::to_owned)
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Authenticates the requests of HTTP routes and gRPC services, and ends them when their token is revoked.
 
 use std::fmt;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
@@ -117,9 +118,19 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         request.uri().path_and_query().filter(|_| requirement == Requirement::Cluster(Verb::Admin));
     let path = with_query.map_or(request.uri().path(), |target| target.as_str());
     let action = Action { method: request.method(), path, peer: connection.peer };
-    let (principal, revoked) = authenticated.inspect_err(|problem| {
+    let (mut principal, mut revoked) = authenticated.inspect_err(|problem| {
         log_denial(&Principal::default(), &action, &problem.code().name());
     })?;
+    // A node that was cut off may have missed the revocation, and the change would outlast that moment.
+    if requirement == Requirement::Cluster(Verb::Admin)
+        && !action.method.is_safe()
+        && let Some(token) = principal.token()
+    {
+        let confirmed = confirm_token(shared, token, &principal, &action).await;
+        (principal, revoked) = of_user(
+            confirmed.inspect_err(|problem| log_denial(&principal, &action, &problem.code().name()))?,
+        );
+    }
     match (requirement, &principal.0) {
         (Requirement::Node, PrincipalKind::Node(_) | PrincipalKind::Trusted)
         | (Requirement::Credential | Requirement::CredentialOrSignature { .. } | Requirement::Nothing, _) => {
@@ -160,8 +171,6 @@ async fn authenticate(
     }
     let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));
     let is_trusted = connection.is_local && tls.options.trusts_local && !is_forwarded;
-    let of_user =
-        |user: Arc<TokenUser>| (Principal(PrincipalKind::User(user.clone())), Some(user.revoked.clone()));
     let action = Action { method: request.method(), path: request.uri().path(), peer: connection.peer };
     if let Requirement::CredentialOrSignature { action_header } = requirement
         && let Some(signature) = Signature::of(request, action_header)
@@ -193,16 +202,27 @@ async fn authenticate(
         return Err(unauthenticated("the header `authorization` has no bearer token"));
     }
     let hash = hash_token(token.trim_ascii());
-    let mut user = find_user(shared, hash..=hash, &action).await?;
-    // A node that was cut off may have missed the revocation, and the change would outlast that moment.
-    if user.is_some() && requirement == Requirement::Cluster(Verb::Admin) && !request.method().is_safe() {
-        if !shared.confirm_access_within(Instant::now(), CONTROLLER_TIMEOUT).await {
-            let detail = "this node can't check the token, because it lags or reaches no controller; nothing changed, try again or use another node";
-            return Err(Problem::new(code::NO_CONTROLLER, detail));
-        }
-        user = find_user(shared, hash..=hash, &action).await?;
+    find_user(shared, hash..=hash, &action).await?.map(of_user).ok_or_else(unknown_token)
+}
+
+fn of_user(user: Arc<TokenUser>) -> (Principal, Option<CancellationToken>) {
+    let revoked = user.revoked.clone();
+    (Principal(PrincipalKind::User(user)), Some(revoked))
+}
+
+/// Returns the user of the token of `principal`, once this node has all changes of access that the controller has.
+async fn confirm_token(
+    shared: &Shared,
+    token: TokenHash,
+    principal: &Principal,
+    action: &Action<'_>,
+) -> Result<Arc<TokenUser>, Problem> {
+    let confirmation = shared.confirm_access_within(Instant::now(), CONTROLLER_TIMEOUT);
+    if !log_if_abandoned(confirmation, principal, action, "abandoned").await {
+        let detail = "this node can't check the token, because it lags or reaches no controller; nothing changed, try again or use another node";
+        return Err(Problem::new(code::NO_CONTROLLER, detail));
     }
-    user.map(of_user).ok_or_else(|| unauthenticated("the token is unknown, expired or revoked"))
+    find_user(shared, token..=token, action).await?.ok_or_else(unknown_token)
 }
 
 /// Returns `user` if that user has signed the request. Reads the body, which the signature covers.
@@ -237,11 +257,13 @@ async fn find_user(
     let mut user = find(&shared.directory.borrow());
     if user.is_none() {
         let (arrived_at, mut directories) = (Instant::now(), shared.directory.subscribe());
-        let mut pending = PendingDenial(Some(action));
-        let is_current = timeout(NEW_TOKEN_WAIT, directories.wait_for(has_token)).await.is_ok()
-            || shared.confirm_access(arrived_at).await;
-        pending.0.take();
-        if !is_current {
+        let is_current = async {
+            timeout(NEW_TOKEN_WAIT, directories.wait_for(has_token)).await.is_ok()
+                || shared.confirm_access(arrived_at).await
+        };
+        // The wait alone shows that the token is invalid, so a client could otherwise try tokens without a trace.
+        if !log_if_abandoned(is_current, &Principal::default(), action, "abandoned_with_unknown_token").await
+        {
             return Err(unconfirmed("token"));
         }
         let directory = shared.directory();
@@ -260,6 +282,10 @@ pub(super) fn unconfirmed(subject: &str) -> Problem {
          another node"
     );
     Problem::new(code::NO_CONTROLLER, detail)
+}
+
+fn unknown_token() -> Problem {
+    unauthenticated("the token is unknown, expired or revoked")
 }
 
 fn unknown_access_key() -> Problem {
@@ -288,16 +314,17 @@ impl fmt::Display for Action<'_> {
     }
 }
 
-/// Logs a denial if a request is dropped while the node waits for its unknown token. The wait alone shows that the
-/// token is invalid, so a client could otherwise try tokens without a trace.
-struct PendingDenial<'a>(Option<&'a Action<'a>>);
-
-impl Drop for PendingDenial<'_> {
-    fn drop(&mut self) {
-        if let Some(action) = self.0 {
-            log_denial(&Principal::default(), action, &"abandoned_with_unknown_token");
-        }
-    }
+/// Waits for the check of a credential. Logs a denial if the request is dropped before the check ends.
+async fn log_if_abandoned(
+    check: impl Future<Output = bool>,
+    principal: &Principal,
+    action: &Action<'_>,
+    reason: &str,
+) -> bool {
+    let denial = DropGuard::new((), |()| log_denial(principal, action, &reason));
+    let has_passed = check.await;
+    DropGuard::dismiss(denial);
+    has_passed
 }
 
 /// A stream that breaks off when the credential of its request is revoked.
