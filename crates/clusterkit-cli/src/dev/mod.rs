@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use self::banner::FormedCluster;
 use self::child::ClusterOptions;
-use self::layout::{ANY_PORT, ClusterDir, FIRST_PUBLIC};
+use self::layout::{ANY_PORT, ClusterDir, FIRST_PUBLIC, NodePlan};
 use crate::cli::Dev;
 use crate::commands::get_request;
 use crate::failure::{Failure, Result};
@@ -63,9 +63,9 @@ pub(crate) async fn start(
     loop {
         let begun = Instant::now();
         let mut cluster = LocalCluster::spawn(ClusterDir::open(data)?, first, options.clone())?;
-        let urls = cluster.urls();
+        let plans = cluster.plans.clone();
         let formed = tokio::select! {
-            formed = wait_until_formed(&urls, begun) => formed.map(Some),
+            formed = wait_until_formed(&plans, begun) => formed.map(Some),
             (node, status) = cluster.next_end() => Err(Failure::NodeEnded { exit_report: node.exit_report(&status) }),
             _ = signals.next() => Ok(None),
         };
@@ -106,13 +106,14 @@ async fn report_ended_nodes(cluster: &mut LocalCluster) -> io::Result<Infallible
     }
 }
 
-async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<FormedCluster> {
-    let admins: Vec<_> = urls.iter().map(|url| Admin::new(url)).collect::<Result<_, _>>()?;
+async fn wait_until_formed(plans: &[NodePlan], begun: Instant) -> Result<FormedCluster> {
+    let admins: Vec<_> = plans.iter().map(|plan| Admin::new(&plan.public_addr)).collect::<Result<_, _>>()?;
     let mut joined = None;
     loop {
         let response = admins[0].topology().await;
         // The topology may be from an earlier run, so every node must also report that it is ready.
-        let all_alive = response.as_ref().is_ok_and(|topology| count_alive(topology) == urls.len());
+        let all_alive =
+            response.as_ref().is_ok_and(|topology| plans.iter().all(|plan| is_alive(topology, plan)));
         if joined.is_none() && all_alive && are_ready(&admins).await {
             joined = Some(begun.elapsed());
         }
@@ -124,6 +125,11 @@ async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<FormedClus
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+/// Returns whether a node is alive at its planned address. Another cluster that has taken the port has the same node ids.
+fn is_alive(topology: &Topology, plan: &NodePlan) -> bool {
+    topology.nodes.iter().any(|node| node.node_addr == plan.node_addr && node.status == "alive")
 }
 
 /// Returns whether `/readyz` of every node reports ready.
@@ -143,4 +149,36 @@ fn not_formed(response: Result<Topology, Error>) -> Failure {
         Err(error) => error.to_string(),
     };
     Failure::NotFormed { seconds: FORM_TIMEOUT.as_secs(), last }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::assert_matches;
+
+    use clusterkit_api::cluster::{Node, Partition};
+
+    use super::*;
+
+    /// Another `dev` can take the port of the first node before that node has started.
+    #[tokio::test]
+    async fn another_cluster_at_the_planned_address_does_not_count_as_formed() {
+        let listener = tokio::net::TcpListener::bind(ANY_PORT).await.expect("a port");
+        let mut plans = layout::plan(Path::new("unused"), 1, ANY_PORT).expect("ports");
+        plans[0].public_addr = listener.local_addr().expect("an address").to_string();
+        let topology = Topology {
+            nodes: vec![Node { status: "alive".into(), node_addr: "127.0.0.1:1".into(), ..Node::default() }],
+            partitions: vec![Partition { health: "ok".into(), ..Partition::default() }],
+            ..Topology::default()
+        };
+        let response = ([("ck-topology", "1")], serde_json::to_string(&topology).expect("JSON"));
+        tokio::spawn(
+            axum::serve(listener, axum::Router::new().fallback(async move || response)).into_future(),
+        );
+
+        // With the timeout over, there is a single attempt.
+        let begun = Instant::now().checked_sub(FORM_TIMEOUT).expect("an earlier instant");
+        assert_matches!(wait_until_formed(&plans, begun).await.err(), Some(Failure::NotFormed { .. }));
+        plans[0].node_addr = "127.0.0.1:1".into();
+        assert_matches!(wait_until_formed(&plans, begun).await.err(), None);
+    }
 }
