@@ -1,7 +1,7 @@
 // The frame of the page: navigation, the state of the connection, and signing in.
 
 import { render, type ComponentType } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { connection, hasToken, isPrivate, setToken } from "./api";
 import { Badge, Card, Command, Failure, Form } from "./components";
 import { isDenied, live, reconnect, staleSeconds, start, useLive } from "./live";
@@ -32,7 +32,8 @@ function App() {
   useLive();
   const [route, setRoute] = useState(currentRoute);
   const heading = useRef<HTMLHeadingElement>(null);
-  useEffect(() => {
+  // `useEffect` would run after the first frame, and miss a change before it.
+  useLayoutEffect(() => {
     addEventListener("hashchange", () => {
       setRoute(currentRoute());
       // Screen readers announce the new view. A form keeps the focus.

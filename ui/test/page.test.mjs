@@ -50,6 +50,20 @@ describe("three nodes", () => {
     await assertSameHealth("healthy: 3 nodes, 64 partitions, all led and in sync");
   });
 
+  test("the page follows a change of its address that comes before the first frame", async () => {
+    const other = await openPage(browser, "about:blank");
+    await other.addInitScript(() => {
+      // Without timers, the effects that wait for a frame never run.
+      const { setTimeout } = window;
+      window.setTimeout = () => 0;
+      addEventListener("DOMContentLoaded", () => (location.hash = "#/nodes"));
+      addEventListener("hashchange", () => (window.setTimeout = setTimeout));
+    });
+    await other.goto(`${cluster.nodes[0].url}/ui#/settings`);
+    await other.getByRole("heading", { name: "Nodes", level: 1 }).waitFor();
+    await other.close();
+  });
+
   test("browsers get the page at / and /cluster, and programs get JSON at /cluster", async () => {
     for (const path of ["/", "/cluster"]) {
       const other = await openPage(browser, cluster.nodes[1].url + path);
