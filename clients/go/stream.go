@@ -122,9 +122,13 @@ func (r watchdogReader) Read(into []byte) (int, error) {
 	reading, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	stop := context.AfterFunc(r.nodeAlive, func() {
-		if sleep(reading, deadStreamSilenceMax) {
-			r.abort(errReplaced)
+		// In two steps, so that a pause of the process can't use up the limit before the read sees the buffered data.
+		for range 2 {
+			if !sleep(reading, deadStreamSilenceMax/2) {
+				return
+			}
 		}
+		r.abort(errReplaced)
 	})
 	defer stop()
 	return r.body.Read(into)
