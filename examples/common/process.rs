@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -280,7 +280,17 @@ impl Processes {
 /// port is returned twice.
 fn free_addrs(count: usize) -> io::Result<Vec<String>> {
     let held: io::Result<Vec<_>> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-    held?.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+    held?.iter().map(reserve).collect()
+}
+
+/// Returns the address of `listener`, and leaves a connection in TIME-WAIT on its port. Until that ends, Linux gives the
+/// port only to programs that ask for it by number.
+fn reserve(listener: &TcpListener) -> io::Result<String> {
+    let addr = listener.local_addr()?;
+    let _client = TcpStream::connect(addr)?;
+    // The side that closes first enters TIME-WAIT.
+    drop(listener.accept()?);
+    Ok(addr.to_string())
 }
 
 fn last_words(log: &Path) -> Option<String> {

@@ -47,6 +47,8 @@ export async function startCluster(count, founding) {
       ["serve", "--parent-pipe", "--node-id", id, "--cluster-name", "demo", "--data-dir", join(home, id)],
       ["--listen", seeds[number - 1], "--http-addr", "127.0.0.1:0", "--expect", `${count}`, "--seeds", seeds.join()],
       ["--segment-size", "8MiB"],
+      // A pause of the machine must not cause a failover. A killed node is still noticed at once.
+      ["--dead-after", "10s"],
       founding ? ["--trust-local=false"] : [],
     ];
     const env = { ...environment, ...(founding && { CK_JOIN_TOKEN: founding }) };

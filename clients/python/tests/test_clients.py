@@ -42,9 +42,10 @@ class ArgumentTest(unittest.TestCase):
         may_ask = settings("http://a:1", "secret").may_ask
         self.assertEqual([may_ask(each) for each in ("a:1", "127.0.0.2:1", "[::1]:1")], [False, True, True])
 
-    @patch("httpx.AsyncHTTPTransport.handle_async_request", side_effect=httpx.ConnectError("refused"))
+    @patch("httpx.AsyncHTTPTransport.handle_async_request")
     def test_a_certificate_is_checked_without_the_final_dot_of_a_name(self, send: MagicMock) -> None:
-        with self.assertRaises(ck.UnavailableError), ck.Client("https://a.example.:1", timeout=1) as client:
+        send.return_value = httpx.Response(401, stream=httpx.ByteStream(b""))
+        with self.assertRaises(ck.DeniedError), ck.Client("https://a.example.:1", timeout=PATIENCE) as client:
             client.get("a")
         self.assertEqual(send.call_args.args[0].extensions["sni_hostname"], "a.example")
 

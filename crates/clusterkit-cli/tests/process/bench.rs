@@ -69,11 +69,12 @@ fn a_benchmark_removes_its_keys_when_its_terminal_is_closed() {
     let home = tempfile::tempdir().expect("a directory");
     let (node, _running) = single(&home);
     let load =
-        ["bench", "kv", "--url", &node.http, "--read-share", "0", "--clients", "1", "--seconds", "600"];
+        ["bench", "kv", "--url", &node.http, "--read-share=0", "--clients=1", "--keys=50", "--seconds=600"];
     let mut bench = Running::start(with_sighup(false, &load), home.path(), "bench");
     let count =
         || node.ask(&["kv", "scan", "--ns", "bench", "-o", "json"]).json()["items"].as_array().map(Vec::len);
-    eventually("the first keys", || count().filter(|count| *count >= 50));
+    // Until then, the benchmark has many writes in flight.
+    eventually("all keys", || count().filter(|count| *count >= 50));
     assert_eq!(bench.hang_up().code(), Some(130), "{}", bench.stderr());
     assert!(count() <= Some(1), "only the write that was in flight can come after the removal");
 }

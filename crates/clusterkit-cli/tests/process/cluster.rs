@@ -5,7 +5,7 @@ use std::os::unix::fs::{chown, symlink};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{NodePlan, Running, eventually, formed, plans, run, signal};
+use crate::harness::{NO_FAILOVER, NodePlan, Running, eventually, formed, plans, run, signal};
 use crate::http::{ask, single};
 
 fn store(plan: &NodePlan, node: &str) -> Value {
@@ -30,11 +30,13 @@ fn a_killed_node_degrades_the_cluster_and_rejoins_with_its_identity() {
         (dead && seen["partitions"]["leaderless"] == 0 && status.code == Some(1)).then_some(())
     });
     assert_eq!(plans[0].ask(&["status", "--wait", "available"]).code, Some(0));
-    let sentence = plans[0].ask(&["status"]).stdout;
-    assert!(sentence.starts_with("degraded: "), "{sentence}");
-    for part in ["node-3 is dead", "64 partitions have fewer than 3 in-sync replicas"] {
-        assert!(sentence.lines().next().is_some_and(|line| line.contains(part)), "{part:?} in {sentence}");
-    }
+    // A short pause of either remaining node makes the cluster unavailable.
+    eventually("the reasons in the first line", || {
+        let status = plans[0].ask(&["status"]).stdout;
+        let reasons = status.lines().next()?.strip_prefix("degraded: ")?;
+        let parts = ["node-3 is dead", "64 partitions have fewer than 3 in-sync replicas"];
+        parts.iter().all(|part| reasons.contains(part)).then_some(())
+    });
 
     nodes[2] = plans[2].start();
     let status = eventually("healthy again", || {
@@ -93,7 +95,7 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
 #[test]
 fn commands_show_the_cluster_and_drain_and_remove_a_node() {
     let home = tempfile::tempdir().expect("a directory");
-    let plans = plans(&home, 4, &["--partitions", "8", "--metadata", "rack=r1"]);
+    let plans = plans(&home, 4, &["--partitions", "8", "--metadata", "rack=r1", NO_FAILOVER]);
     let mut nodes = formed(&plans);
     let ask = |args: &[&str]| {
         let finished = plans[1].ask(args);

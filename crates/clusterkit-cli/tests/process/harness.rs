@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use rustix::net::{SendFlags, send};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 /// Maximum time to wait for any condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
@@ -54,8 +55,13 @@ pub(crate) fn free_addr() -> String {
     eventually("a free port", || {
         let offset =
             (u32::from(start) + u32::from(NEXT.fetch_add(1, Ordering::Relaxed))) % u32::from(PORT_COUNT);
-        let addr = format!("127.0.0.1:{}", PORT_FIRST + u16::try_from(offset).expect("below the count"));
-        TcpListener::bind(&addr).is_ok().then_some(addr)
+        let port = PORT_FIRST + u16::try_from(offset).expect("below the count");
+        let addr = SocketAddr::from(([127, 0, 0, 1], port));
+        // A child that another thread starts has a copy of the socket until its `exec`. If the socket listened, that
+        // copy would block the port.
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.set_reuseaddr(true).expect("an option");
+        socket.bind(addr).is_ok().then(|| addr.to_string())
     })
 }
 

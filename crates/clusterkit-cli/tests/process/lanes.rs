@@ -3,10 +3,10 @@
 use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
-use clusterkit_client::{Error, LeaseOptions, NewJob};
+use clusterkit_client::{Error, Job, LeaseOptions, NewJob, Queue};
 use serde_json::{Value, json};
 
-use crate::harness::{NodePlan, eventually, plans, without_reader};
+use crate::harness::{DEADLINE, NO_FAILOVER, NodePlan, eventually, plans, without_reader};
 use crate::http::{ask, serves, single};
 use crate::queue::{call, connect, fine};
 
@@ -15,10 +15,23 @@ fn refused(addr: &str, method: &str, target: &str, body: &Value) -> (u16, Value)
     (reply.status(), reply.json()["code"].clone())
 }
 
+/// Leases at least one job. A single request can return none, because it skips lanes that respond late.
+async fn lease_some(queue: &Queue, options: &LeaseOptions) -> Vec<Job> {
+    let leased = async {
+        loop {
+            let jobs = queue.lease(options).await.expect("leased");
+            if !jobs.is_empty() {
+                return jobs;
+            }
+        }
+    };
+    tokio::time::timeout(DEADLINE, leased).await.expect("there are more jobs")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_with_lanes_uses_several_partitions_and_keeps_groups_in_order() {
     let home = tempfile::tempdir().expect("a directory");
-    let plans = plans(&home, 2, &["--partitions", "8", "--replication-factor", "2"]);
+    let plans = plans(&home, 2, &["--partitions", "8", "--replication-factor", "2", NO_FAILOVER]);
     let _nodes: Vec<_> = plans.iter().map(NodePlan::start).collect();
     for plan in &plans {
         plan.wait_until("healthy");
@@ -47,8 +60,7 @@ async fn a_queue_with_lanes_uses_several_partitions_and_keeps_groups_in_order() 
 
     let (mut seen, mut partitions) = (BTreeMap::<char, Vec<String>>::new(), BTreeSet::new());
     while seen.values().map(Vec::len).sum::<usize>() < 30 {
-        let jobs = queue.lease(&LeaseOptions::default().jobs_max(4)).await.expect("leased");
-        assert!(!jobs.is_empty(), "there are more jobs: {seen:?}");
+        let jobs = lease_some(&queue, &LeaseOptions::default().jobs_max(4)).await;
         for job in &jobs {
             let name = String::from_utf8_lossy(&job.payload).into_owned();
             seen.entry(name.chars().next().expect("a group")).or_default().push(name);
@@ -61,7 +73,7 @@ async fn a_queue_with_lanes_uses_several_partitions_and_keeps_groups_in_order() 
         assert_eq!(names, [0, 1, 2, 3, 4].map(|number| format!("{group}{number}")));
     }
     let job = queue.enqueue("once").await.expect("enqueued");
-    let held = queue.lease(&LeaseOptions::default()).await.expect("leased");
+    let held = lease_some(&queue, &LeaseOptions::default()).await;
     assert_eq!(held[0].id, job);
     queue.ack(&held[0]).await.expect("held");
     assert_matches!(queue.ack(&held[0]).await, Err(Error::LeaseLost { .. }));

@@ -41,6 +41,9 @@ fn a_watch_continues_at_another_node_and_can_be_resumed() {
         put(&plans[1], "begin");
         (count(&watch, "begin") > 0).then_some(())
     });
+    // This key is in the same partition, so its change comes after all changes of `begin`.
+    put(&plans[1], "{begin}end");
+    watch.wait_for("{begin}end");
     nodes[0].kill();
     put(&plans[1], "moved");
     watch.wait_for("\"key\":\"moved\"");

@@ -2,6 +2,7 @@
 
 mod cuts;
 mod nodes;
+mod session_reads;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,11 @@ use self::cuts::{
     watches_at_another_server_open_the_circuit_breaker,
 };
 use self::nodes::{Cluster, Reaction, RecordedRequest};
+use self::session_reads::{
+    a_session_read_names_the_offset_of_an_earlier_prefix_delete,
+    a_session_read_names_the_offset_of_an_earlier_read_of_many_keys,
+    a_session_read_names_the_offset_of_an_earlier_scan, a_session_read_names_the_offset_of_the_last_write,
+};
 use self::workers::{
     a_repeated_wait_for_jobs_asks_only_for_the_remaining_time,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
@@ -755,55 +761,6 @@ async fn a_request_that_has_waited_for_the_limit_goes_to_the_new_leader(language
         leased.is_ok() && cluster.seen().iter().filter(|seen| seen.node == "n1").count() == 1
     })
     .await;
-}
-
-async fn a_session_read_names_the_offset_of_the_last_write(language: Language) {
-    let cluster =
-        Cluster::with_reactions([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
-    let client = connect(&language, &cluster).await;
-    client.ok("put", put_a()).await;
-    client.ok("get", json!({"key": "a", "read": "session"})).await;
-    assert_eq!(cluster.seen()[2].line, "GET /v1/kv/a?min_index=17&read=session");
-}
-
-/// Checks that a call is one request, and that session reads then send the offsets in the `places` of its response.
-async fn check_places(language: &Language, op: &str, arguments: Value, mut response: Value) {
-    // The second offset has no exact floating-point number.
-    response["places"] = json!([
-        {"partition": 0, "epoch": 1, "index": 17},
-        {"partition": 1, "epoch": 1, "index": 9_007_199_254_740_993_u64},
-    ]);
-    let newer = response.to_string();
-    let older = newer.replace(":17", ":16");
-    let cluster = Cluster::with_reactions([Reaction::json(&newer), Reaction::json(&older)]).await;
-    cluster.publish(2, "crc16-slots", &[("n1", 1), ("n1", 1)]);
-    let client = connect(language, &cluster).await;
-    for _ in 0..2 {
-        client.ok(op, arguments.clone()).await;
-    }
-    assert_eq!(client.ok("partitions", json!({"keys": ["b", "a"]})).await, json!([0, 1]));
-    for key in ["b", "a"] {
-        client.ok("get", json!({"key": key, "read": "session"})).await;
-    }
-    assert_eq!(
-        cluster.seen().into_iter().skip(2).map(|seen| seen.line).collect::<Vec<_>>(),
-        ["GET /v1/kv/b?min_index=17&read=session", "GET /v1/kv/a?min_index=9007199254740993&read=session"]
-    );
-}
-
-async fn a_session_read_names_the_offset_of_an_earlier_read_of_many_keys(language: Language) {
-    for read in ["linearizable", "session"] {
-        let results = json!({"results": vec![json!({"entry": {"found": false}}); 2]});
-        check_places(&language, "get_many", json!({"keys": ["a", "b"], "read": read}), results).await;
-    }
-}
-
-async fn a_session_read_names_the_offset_of_an_earlier_scan(language: Language) {
-    check_places(&language, "scan", json!({"prefix": "u:"}), json!({"items": [], "next_cursor": null})).await;
-}
-
-async fn a_session_read_names_the_offset_of_an_earlier_prefix_delete(language: Language) {
-    check_places(&language, "delete_prefix", json!({"prefix": "u:"}), json!({"deleted": 0})).await;
 }
 
 async fn a_key_that_is_read_twice_from_any_replica_needs_no_leader(language: Language) {

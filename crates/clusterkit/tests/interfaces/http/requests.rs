@@ -11,7 +11,7 @@ use clusterkit::http::limits::{CLIENT_REQUESTS_PER_NODE_MAX, CLIENT_RESPONSE_BYT
 use clusterkit::http::{HttpClient, RequestError};
 use clusterkit::{ClusterKit, NodeId};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -74,9 +74,10 @@ async fn invalid_requests_are_refused_without_sending() {
 
 #[tokio::test]
 async fn connection_errors_report_that_nothing_was_sent() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let addr = listener.local_addr().expect("an address").to_string();
-    drop(listener);
+    // Bound but not listening, so that nothing else can take the port during the test.
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let addr = socket.local_addr().expect("an address").to_string();
     let program = Program::start_at(&addr).await;
     let error = program.refusal(&program.ck.http(), "/").await;
     assert!(!error.was_sent(), "{error:?}");
