@@ -156,6 +156,7 @@ def each_entry_of_a_batch_has_its_own_result() -> None:
 @case
 def invalid_requests_get_the_errors_of_sqs() -> None:
     url, fifo, send = create("errors", MaximumMessageSize="1024"), create("errors.fifo"), sqs.send_message
+    ordered = {"QueueUrl": fifo, "MessageBody": "x", "MessageGroupId": "g", "MessageDeduplicationId": "1"}
 
     def batch(*ids: str) -> str:
         return code(sqs.send_message_batch, QueueUrl=url, Entries=[{"Id": it, "MessageBody": "x"} for it in ids])
@@ -169,6 +170,7 @@ def invalid_requests_get_the_errors_of_sqs() -> None:
         (code(send, QueueUrl=url, MessageBody=""), "MissingParameter"),
         (code(send, QueueUrl=fifo, MessageBody="x", MessageDeduplicationId="1"), "MissingParameter"),
         (code(send, QueueUrl=fifo, MessageBody="x", MessageGroupId="g"), "InvalidParameterValue"),
+        (code(send, DelaySeconds=-5, **ordered), "InvalidParameterValue"),
         (code(receive, url=url, WaitTimeSeconds=21), "InvalidParameterValue"),
         (code(receive, url=f"{url}-missing"), "NonExistentQueue"),
         (code(create, name="errors-2", KmsMasterKeyId="k"), "InvalidAttributeName"),

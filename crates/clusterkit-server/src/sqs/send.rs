@@ -89,7 +89,7 @@ fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result
         // Only a redrive policy may take a message out of its queue.
         retries_max: Some(RETRIES_UNLIMITED),
         delay: match message.delay_seconds {
-            Some(1..) if queue.is_fifo() => {
+            Some(seconds) if seconds != 0 && queue.is_fifo() => {
                 return Err(invalid(
                     "a FIFO message can't have its own delay; set DelaySeconds on the queue",
                 ));
