@@ -86,7 +86,11 @@ impl MaintenanceTask {
         loop {
             // Without a deadline, only full rounds can find new work.
             let has_deadline = known.values().any(|due| due.is_none_or(|due| due.at.is_some()));
-            let round_at = data.now() + if has_deadline { self.every } else { FULL_ROUND_EVERY };
+            let round_at = if has_deadline {
+                data.now() + self.every
+            } else {
+                full_round_at.unwrap_or_else(|| data.now()) + FULL_ROUND_EVERY
+            };
             self.process_backlog(data, &mut backlog, round_at).await;
             data.sleep(round_at.since(data.now())).await;
             let now = data.now();

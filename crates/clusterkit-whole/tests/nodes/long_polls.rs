@@ -239,3 +239,19 @@ fn requests_that_do_not_watch_their_queue_fail_when_it_is_unavailable() {
 fn a_request_that_gets_its_turn_to_watch_late_ends_in_time() {
     assert_eq!(statuses_after_isolation("4s", "4s", Duration::from_millis(4_200)), [Some(200); 36]);
 }
+
+#[test]
+fn the_last_timer_of_a_node_does_not_delay_the_first_timer_of_another_partition() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(1);
+    // The rounds vary the partition, and the time of both timers relative to the periodic check of all partitions.
+    for round in 0..60 {
+        let other = format!("/v1/queues/queue-{round}");
+        send(&mut cluster, request("POST", "/enqueue", r#"{"payload":1,"delay_ms":2000}"#));
+        cluster.run_for(Duration::from_millis(1_500));
+        send(&mut cluster, request_to("POST", &format!("{other}/enqueue"), r#"{"payload":1,"delay_ms":1}"#));
+        let ready = send(&mut cluster, request_to("GET", &format!("{other}/ready?wait=1200ms"), ""));
+        assert_eq!(ready.trim(), r#"{"ready":true}"#, "round {round}");
+        cluster.run_for(Duration::from_millis(3_000 + round * 37));
+    }
+}
