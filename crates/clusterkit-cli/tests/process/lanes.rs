@@ -81,7 +81,8 @@ async fn a_queue_with_lanes_uses_several_partitions_and_keeps_groups_in_order() 
     // Both jobs are in one lane, which only one of the nodes leads.
     for node in [here, there] {
         queue.enqueue(NewJob::new("popped").group("a")).await.expect("enqueued");
-        let popped = ask(node, "POST", "/v1/queues/a/pop", &["ck-route: direct"], "");
+        let pop = || ask(node, "POST", "/v1/queues/a/pop", &["ck-route: direct"], "");
+        let popped = eventually("a job", || Some(pop()).filter(|reply| reply.status() != 204));
         assert_eq!((popped.status(), popped.body.as_str()), (200, "popped"));
     }
 

@@ -184,7 +184,7 @@ fn a_change_whose_token_is_not_confirmed_is_in_the_audit_log_with_its_user() {
     });
     eventually("the abandoned request", || {
         send_and_hang_up(&cluster, "DELETE /v1/users/eve", token);
-        find_audit_line(&cluster, &["user ann", "DELETE /v1/users/eve", "abandoned"])
+        find_audit_line(&cluster, &["user ann", "DELETE /v1/users/eve", "abandoned_before_confirmation"])
     });
 }
 

@@ -18,7 +18,7 @@ pub(super) async fn a_session_read_names_the_offset_of_the_last_write(language: 
     assert_eq!(cluster.seen()[2].line, "GET /v1/kv/a?min_index=17&read=session");
 }
 
-/// Checks that a call is one request, and that session reads then send the offsets in the `places` of its response.
+/// Checks that a call isn't split into several, and that session reads then send the offsets in the `places` of its response.
 async fn check_places(language: &Language, op: &str, arguments: Value, mut response: Value) {
     // The second offset has no exact floating-point number.
     response["places"] = json!([

@@ -43,6 +43,17 @@ fn an_invalid_lease_is_refused_although_a_lane_is_empty() {
 }
 
 #[test]
+fn one_lease_finds_the_only_job_whichever_lane_has_its_turn() {
+    let mut cluster = with_lanes(2);
+    // The jobs go to the lanes in turn, and each pair of leases starts at the same lane.
+    for number in 0..4 {
+        send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"only"}"#));
+        let leased = [(); 2].map(|()| send(&mut cluster, request("POST", "/lease", "{}")).contains("only"));
+        assert_eq!(leased, [true, false], "job {number}");
+    }
+}
+
+#[test]
 fn leases_that_alternate_with_other_requests_do_not_starve_a_lane() {
     let mut cluster = with_lanes(2);
     send(&mut cluster, request_to("PUT", "/v1/queues/other", r#"{"lanes":2}"#));

@@ -218,7 +218,7 @@ async fn confirm_token(
     action: &Action<'_>,
 ) -> Result<Arc<TokenUser>, Problem> {
     let confirmation = shared.confirm_access_within(Instant::now(), CONTROLLER_TIMEOUT);
-    if !log_if_abandoned(confirmation, principal, action, "abandoned").await {
+    if !log_if_abandoned(confirmation, principal, action, "abandoned_before_confirmation").await {
         let detail = "this node can't check the token, because it lags or reaches no controller; nothing changed, try again or use another node";
         return Err(Problem::new(code::NO_CONTROLLER, detail));
     }
