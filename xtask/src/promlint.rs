@@ -35,12 +35,15 @@ pub fn run(workspace: &Workspace) -> Result<(), StepError> {
 
     let read = |path: &str| fs::read_to_string(workspace.root.join(path));
     let (alerts, dashboard) = (read(ALERTS)?, read(DASHBOARD)?);
+    let parsed: Value = serde_json::from_str(&dashboard).map_err(std::io::Error::other)?;
     // promtool checks only rules, so each query of the dashboard becomes a rule. JSON is valid YAML.
-    let queries = queries(&serde_json::from_str(&dashboard).map_err(std::io::Error::other)?);
+    let queries = queries(&parsed);
     let rule = |(number, query): (usize, &String)| json!({ "record": format!("query{number}"), "expr": query.replace("$__rate_interval", "1m") });
     let rules = json!({ "groups": [{ "name": "dashboard", "rules": queries.iter().enumerate().map(rule).collect::<Vec<_>>() }] });
     fs::write(dir.join("dashboard.yml"), rules.to_string())?;
     run_command(promtool("check rules").arg(dir.join("dashboard.yml")))?;
+    fs::write(dir.join("outage.yml"), outage_test(&parsed).to_string())?;
+    run_command(promtool("test rules").arg(dir.join("outage.yml")))?;
 
     let unknown = unknown_metrics(&(alerts.clone() + &dashboard), &metrics).into_iter();
     let mut problems: Vec<_> = unknown.map(|name| format!("no node exports {name}")).collect();
@@ -52,6 +55,17 @@ pub fn run(workspace: &Workspace) -> Result<(), StepError> {
         );
     }
     StepError::unless_empty(problems)
+}
+
+/// Returns a test for promtool: while no node is ready, the counts of the dashboard have no value. A 0 would look healthy.
+fn outage_test(dashboard: &Value) -> Value {
+    let panels = dashboard["panels"].as_array().into_iter().flatten();
+    let counts = panels.filter(|panel| panel["type"] == "stat" && panel["title"] != "Nodes ready");
+    let checks: Vec<_> =
+        counts.flat_map(queries).map(|query| json!({ "expr": query, "exp_samples": [] })).collect();
+    let series = ["clusterkit_ready", "clusterkit_moves_running", "clusterkit_queue_dead_jobs"]
+        .map(|name| json!({ "series": format!(r#"{name}{{job="$job", instance="a"}}"#), "values": "0" }));
+    json!({ "tests": [{ "input_series": series, "promql_expr_test": checks }] })
 }
 
 /// Returns all values of fields named `expr`.
