@@ -21,7 +21,7 @@ use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::events::EventHub;
 use crate::limits::{
@@ -113,13 +113,16 @@ impl RemoteEvents {
     }
 
     /// Registers a new request for events of a node, and ends the node's previous request.
-    fn supersede(&self, node: NodeId) -> CancellationToken {
+    /// Dropping the guard marks the request as ended.
+    fn supersede(&self, node: NodeId) -> DropGuard {
         let token = CancellationToken::new();
         let mut requests = self.requests.lock();
-        if let Some(last) = requests.insert(node, token.clone()) {
-            last.cancel();
+        match requests.insert(node, token.clone()) {
+            Some(last) => last.cancel(),
+            // Forgets ended requests, because their nodes may have left the cluster.
+            None => requests.retain(|_, request| !request.is_cancelled()),
         }
-        token
+        token.drop_guard()
     }
 }
 
@@ -139,18 +142,21 @@ pub(crate) async fn respond(
     cursors.truncate(EVENTS_CURSORS_MAX);
     let mut changes: Vec<_> = cursors.iter().map(|(partition, _)| shared.events.watch(*partition)).collect();
     let wait = Duration::from_millis(u64::from(wait_ms)).min(EVENTS_WAIT);
-    let superseded = if wait.is_zero() { CancellationToken::new() } else { shared.relays.supersede(from) };
+    if wait.is_zero() {
+        return collect(&shared.events, &cursors, |_| true);
+    }
+    let request = shared.relays.supersede(from);
     let time_is_up = shared.sleep(wait);
     let ended = async {
         tokio::select! {
             () = time_is_up => {}
-            () = superseded.cancelled() => {}
+            () = request.token().cancelled() => {}
             () = shared.stop.cancelled() => {}
         }
     };
     tokio::pin!(ended);
-    if cursors.is_empty() || wait.is_zero() {
-        return collect(&shared.events, &cursors, |_| true);
+    if cursors.is_empty() {
+        return Vec::new();
     }
     loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -362,5 +368,25 @@ impl Relay {
             }
             self.shared.relays.keep(partition, reply);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_whose_requests_have_ended_are_forgotten() {
+        let relays = RemoteEvents::default();
+        let request = |node: &str| relays.supersede(node.parse().unwrap());
+        let waiting = request("stays");
+        for node in ["replaced-1", "replaced-2", "newest"] {
+            drop(request(node));
+        }
+        let known: Vec<_> = relays.requests.lock().keys().map(ToString::to_string).collect();
+        assert_eq!(known, ["newest", "stays"]);
+        assert!(!waiting.token().is_cancelled());
+        let _next = request("stays");
+        assert!(waiting.token().is_cancelled());
     }
 }
