@@ -8,9 +8,11 @@ use bytes::Bytes;
 use clusterkit::ClusterKit;
 use clusterkit_core::id::{Epoch, PartitionId};
 use clusterkit_core::replica::EpochIndex;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::events::{EventHub, Filter};
 use crate::limits::EVENTS_RETRY;
@@ -34,6 +36,18 @@ pub struct Watch {
     next: Option<WatchPosition>,
     source: EventSource,
     filter: Option<Filter>,
+    fetch: Option<Fetch>,
+}
+
+/// A request for events that this node lacks. It runs as a task, so that a watch advances even if each call is cancelled.
+struct Fetch {
+    from: WatchPosition,
+    task: AbortOnDropHandle<Option<Fetched>>,
+}
+
+enum Fetched {
+    Events { events: Events, next: WatchPosition },
+    Lost,
 }
 
 /// Returns true for the events that a [filtered](Watch::filter) watch wants. The watches of several partitions can share a predicate.
@@ -131,7 +145,7 @@ type Events = Vec<(u64, Bytes)>;
 impl Watch {
     pub(crate) fn new(shared: Arc<Shared>, partition: PartitionId, next: Option<WatchPosition>) -> Self {
         let source = EventSource::Own(shared.events.watch(partition));
-        Self { shared, partition, next, source, filter: None }
+        Self { shared, partition, next, source, filter: None, fetch: None }
     }
 
     /// Limits the watch to the events for which `is_wanted` returns true, in place of an earlier filter.
@@ -202,6 +216,7 @@ impl Watch {
         if self.stop_skipping() {
             return Some(Some(Ok(Events::new())));
         }
+        self.fetch.take_if(|fetch| Some(fetch.from) != self.next);
         let mut topology = node.watch();
         let (current, mut missed) = (topology.current(), self.shared.detours.watch_missed());
         let is_own = relay::is_own(&current, self.partition, node.node_id());
@@ -300,26 +315,47 @@ impl Watch {
         applied: WatchPosition,
     ) -> Option<Result<Events, EventsLost>> {
         let from = self.next?;
-        let mut is_forgotten = false;
-        for source in relay::sources(&self.shared, node, self.partition) {
-            let reply = relay::fetch(node, &source, vec![(self.partition, Some(from))], Duration::ZERO).await;
-            match reply.into_iter().flatten().next() {
-                Some((_, PartitionEvents::Events { events, next, epochs, .. })) if next > from.offset => {
-                    self.advance(next, &epochs);
-                    return Some(Ok(events));
-                }
-                Some((_, PartitionEvents::Forgotten { .. } | PartitionEvents::Diverged { .. })) => {
-                    is_forgotten = true;
-                }
-                _ => {}
+        let running = self.fetch.get_or_insert_with(|| {
+            let request = fetch(self.shared.clone(), node.clone(), self.partition, from);
+            let request = self.shared.stop.clone().run_until_cancelled_owned(request).map(Option::flatten);
+            Fetch { from, task: AbortOnDropHandle::new(self.shared.tracker.spawn(request.boxed())) }
+        });
+        let fetched = (&mut running.task).await;
+        self.fetch = None;
+        match fetched.ok()?? {
+            Fetched::Events { events, next } => {
+                self.next = Some(next);
+                Some(Ok(events))
             }
+            Fetched::Lost => self.report_lost(applied),
         }
-        let is_alone = relay::sources(&self.shared, node, self.partition).is_empty();
-        if !is_forgotten && !is_alone {
-            // Another node may have the events, but it doesn't answer or is behind.
-            self.shared.sleep(EVENTS_RETRY).await;
-            return None;
-        }
-        self.report_lost(applied)
     }
+}
+
+/// Requests the events from a position on from the other nodes, in turn. Returns `None` if it is time to try again.
+async fn fetch(
+    shared: Arc<Shared>,
+    node: ClusterKit,
+    partition: PartitionId,
+    from: WatchPosition,
+) -> Option<Fetched> {
+    let mut is_forgotten = false;
+    for source in relay::sources(&shared, &node, partition) {
+        let reply = relay::fetch(&node, &source, vec![(partition, Some(from))], Duration::ZERO).await;
+        match reply.into_iter().flatten().next() {
+            Some((_, PartitionEvents::Events { events, next, epochs, .. })) if next > from.offset => {
+                return Some(Fetched::Events { events, next: WatchPosition::within(next, &epochs) });
+            }
+            Some((_, PartitionEvents::Forgotten { .. } | PartitionEvents::Diverged { .. })) => {
+                is_forgotten = true;
+            }
+            _ => {}
+        }
+    }
+    if is_forgotten || relay::sources(&shared, &node, partition).is_empty() {
+        return Some(Fetched::Lost);
+    }
+    // Another node may have the events, but it doesn't answer or is behind.
+    shared.sleep(EVENTS_RETRY).await;
+    None
 }

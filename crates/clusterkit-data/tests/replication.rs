@@ -80,6 +80,10 @@ struct Node {
 }
 
 async fn start(dir: &Path, number: u32, seeds: &[String]) -> Node {
+    start_with(dir, number, seeds, |builder| builder).await
+}
+
+async fn start_with(dir: &Path, number: u32, seeds: &[String], adjust: fn(Builder) -> Builder) -> Node {
     let home = dir.join(number.to_string());
     // Lets copies of small states take as long as those of large states.
     let data = Data::new(data_options().copy_rate(COPY_RATE_MIN), Lists);
@@ -88,7 +92,7 @@ async fn start(dir: &Path, number: u32, seeds: &[String]) -> Node {
         .data_dir(&home)
         .partitions(PARTITIONS)
         .seeds(seeds);
-    let kit = data.attach(builder).launch().await.unwrap();
+    let kit = data.attach(adjust(builder)).launch().await.unwrap();
     data.run(&kit);
     within(kit.ready()).await.unwrap();
     Node { kit, data }
@@ -410,6 +414,30 @@ async fn a_watch_returns_each_event_once_and_in_order() {
     let texts: Vec<_> = heard.iter().map(|(_, event)| String::from_utf8(event.to_vec()).unwrap()).collect();
     assert_eq!(texts, (0..50).map(|place| place.to_string()).collect::<Vec<_>>());
     assert!(heard.is_sorted_by(|one, other| one.0 < other.0));
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_watch_catches_up_although_each_call_is_cancelled() {
+    let dir = TempDir::new().unwrap();
+    let mut nodes = cluster(dir.path(), 1).await;
+    let partition = PartitionId(1);
+    let written = within(nodes[0].data.write(partition, "early", &write_options())).await.unwrap();
+    // This node has to request the event from another one.
+    let seeds = [nodes[0].kit.protocol().node_addr()];
+    nodes.push(start_with(dir.path(), 2, &seeds, |builder| builder.holds_data(false)).await);
+    let mut watch = nodes[1].data.watch(partition, written.offset);
+    let events = within(async {
+        loop {
+            match watch.next().now_or_never() {
+                Some(events) => break events,
+                None => tokio::time::sleep(Duration::from_millis(1)).await, // tidy: polling
+            }
+        }
+    });
+    assert_eq!(events.await, Some(Ok(vec![(written.offset, "early".into())])));
     for node in nodes {
         stop(node).await;
     }
