@@ -14,9 +14,11 @@ use clusterkit_core::replica::{
 };
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{MembershipStage, Partition, Topology};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use crate::engine::{Input, ReadRequest};
 use crate::error::{QueryError, WriteError};
@@ -591,9 +593,8 @@ impl Router<'_> {
         }
         // Silent nodes get no requests, so only a probe shows that they answer again.
         for peer in topology.nodes.keys().filter(|peer| topology.is_live(peer) || Some(*peer) == target) {
-            if detours.is_silent(now, peer) && detours.is_probe_due(now, peer) {
-                let (shared, node, peer) = (self.shared.clone(), node.clone(), peer.clone());
-                self.shared.spawn(async move { Router::new(&shared).probe(&node, &peer, now).await });
+            if detours.is_silent(now, peer) {
+                self.start_probe(node, peer, now);
             }
         }
         if !self.makes_detours {
@@ -644,6 +645,10 @@ impl Router<'_> {
         timeout: Duration,
     ) -> Result<Option<Response>, MessageError> {
         let begun = self.shared.clock.now();
+        // This request would end before `until_silent` probes the node.
+        if timeout <= PROBE_EVERY {
+            self.start_probe(node, to, begun);
+        }
         let response = node.request(to, Lane::Data, wire::encode(request), timeout).await;
         match &response {
             Ok(_) => self.shared.detours.note_response(self.shared.clock.now(), to),
@@ -656,12 +661,19 @@ impl Router<'_> {
     }
 
     /// Probes a node with a request that it answers at once, and notes whether it does. The node has been
-    /// silent since `since`.
-    async fn probe(&self, node: &ClusterKit, peer: &NodeId, since: Instant) {
-        let request = Request::Events { cursors: Vec::new(), wait_ms: 0 };
-        if self.exchange(node, peer, &request, PROBE_TIMEOUT).await.is_err() {
-            self.shared.detours.note_silent(since, peer);
+    /// silent since `since`. The probe is a task, so that it outlasts the request that needed it. Returns `None` if no probe is due.
+    fn start_probe(&self, node: &ClusterKit, peer: &NodeId, since: Instant) -> Option<JoinHandle<()>> {
+        if !self.shared.detours.is_probe_due(self.shared.clock.now(), peer) {
+            return None;
         }
+        let (shared, node, peer) = (self.shared.clone(), node.clone(), peer.clone());
+        let probe = async move {
+            let request = Request::Events { cursors: Vec::new(), wait_ms: 0 };
+            if Router::new(&shared).exchange(&node, &peer, &request, PROBE_TIMEOUT).await.is_err() {
+                shared.detours.note_silent(since, &peer);
+            }
+        };
+        Some(self.shared.tracker.spawn(probe.boxed()))
     }
 
     /// Ends once a node turns out not to answer at all. Keeps waiting for a node that is only slow with one
@@ -672,16 +684,17 @@ impl Router<'_> {
         // The node was silent before, but gets the request all the same because no other node is left. It may
         // answer again. One of the waiting requests probes the node, and the others wait for the outcome.
         if detours.is_silent(begun, peer) {
-            if detours.is_probe_due(begun, peer) {
-                self.probe(node, peer, begun).await;
-            } else {
-                clock.sleep_until(begun + PROBE_TIMEOUT).await;
+            match self.start_probe(node, peer, begun) {
+                Some(probe) => drop(probe.await),
+                None => clock.sleep_until(begun + PROBE_TIMEOUT).await,
             }
         }
         while !detours.is_silent(clock.now(), peer) {
             self.shared.sleep(PROBE_EVERY).await;
-            if !detours.is_silent(clock.now(), peer) && detours.is_probe_due(clock.now(), peer) {
-                self.probe(node, peer, begun).await;
+            if !detours.is_silent(clock.now(), peer)
+                && let Some(probe) = self.start_probe(node, peer, begun)
+            {
+                drop(probe.await);
             }
         }
     }

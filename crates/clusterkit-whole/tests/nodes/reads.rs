@@ -196,22 +196,39 @@ fn a_node_without_a_controller_makes_a_detour_through_a_node_that_has_returned()
     put(&mut cluster, cut, "new");
 }
 
-#[test]
-fn a_write_that_cannot_be_repeated_reveals_a_broken_link_to_the_next_write() {
+/// Breaks the link between a node and the leader. Returns the errors of consecutive writes at this node.
+fn errors_over_a_broken_link(count: u64, options: &RequestOptions) -> Vec<Option<ServiceError>> {
     let mut cluster = cluster();
     let first = leader(&cluster).unwrap();
     let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
     let cut = (1..=NODES).find(|node| ![first, controller].contains(node)).unwrap();
     put(&mut cluster, cut, "old");
     cluster.partition(&[&[first], &[cut]]);
-    let errors = [(); 2].map(|()| {
-        let options =
-            RequestOptions { repeat: false, deadline: Duration::from_secs(2), ..RequestOptions::default() };
+    let errors = (0..count).map(|_| {
+        let options = options.clone();
         cluster
             .run_on(cut, |node| async move { node.kv.write(Write::put("key", "new"), &options).await.err() })
             .unwrap()
     });
+    errors.collect()
+}
+
+#[test]
+fn a_write_that_cannot_be_repeated_reveals_a_broken_link_to_the_next_write() {
+    let options =
+        RequestOptions { repeat: false, deadline: Duration::from_secs(2), ..RequestOptions::default() };
+    let errors = errors_over_a_broken_link(2, &options);
     assert_eq!(errors, [Some(ServiceError::Write(WriteError::OutcomeUnknown)), None]);
+}
+
+#[test]
+fn writes_with_short_deadlines_reveal_a_broken_link() {
+    for millis in [300, 100] {
+        let options = RequestOptions { deadline: Duration::from_millis(millis), ..RequestOptions::default() };
+        // After the detour has begun, writes wait until the leader has removed this node from the in-sync set.
+        let errors = errors_over_a_broken_link(2_000 / millis, &options);
+        assert_eq!(errors.last(), Some(&None), "{millis} ms: {errors:?}");
+    }
 }
 
 #[test]
