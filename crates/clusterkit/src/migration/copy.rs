@@ -29,19 +29,17 @@ type Client = MigrationServiceClient<Channel>;
 
 impl Migration {
     /// Implements the hook [`catch_up`](crate::hooks::PartitionHandler::catch_up): deletes the existing data
-    /// of the partition and copies everything from the leader. Returns early if the hook is cancelled.
+    /// of the partition and copies everything from the leader. If the hook is cancelled, finishes only the deletion.
     ///
     /// # Errors
     ///
     /// Refuses with the [`CopyError`] as the reason. If the leader or the replicas of the partition have
     /// changed, defers the hook instead.
     pub async fn catch_up(&self, stage: &CatchUp) -> HookResult {
-        let copied = async {
-            self.0.store.clear(stage.partition).await.map_err(CopyError::Store)?;
-            self.copy(stage, &stage.leader).await
-        };
+        // Not cancelled: a deletion that continued in the background could remove the entries of the next copy.
+        self.0.store.clear(stage.partition).await.map_err(CopyError::Store)?;
         tokio::select! {
-            copied = copied => match copied {
+            copied = self.copy(stage, &stage.leader) => match copied {
                 Ok(_) => Ok(()),
                 Err(error) if error.is_outdated() => Err(HookError::defer(ATTEMPT_PAUSE)),
                 Err(error) => Err(error.into()),

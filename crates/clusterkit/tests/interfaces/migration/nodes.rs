@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler};
 use clusterkit::migration::{Migration, Rate};
-use clusterkit::{ClusterKit, PartitionId};
+use clusterkit::{Builder, ClusterKit, PartitionId};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::store::TestStore;
@@ -38,6 +39,14 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("finished in time")
 }
 
+fn builder(dir: &Path, number: u32, public_addr: &str, seeds: &[&Node]) -> Builder {
+    ClusterKit::builder(&format!("node-{number}"), public_addr)
+        .listen("127.0.0.1:0")
+        .data_dir(dir.join(number.to_string()))
+        .partitions(PARTITIONS)
+        .seeds(seeds.iter().map(|node| node.kit.protocol().node_addr()))
+}
+
 /// Starts a node whose public port is behind `proxy`, if there is one.
 async fn start(dir: &Path, number: u32, seeds: &[&Node], store: TestStore, proxy: Option<Proxy>) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -45,12 +54,7 @@ async fn start(dir: &Path, number: u32, seeds: &[&Node], store: TestStore, proxy
     let public_addr = proxy.map_or(own_addr.clone(), |proxy| proxy.run(own_addr));
     let store = Arc::new(store);
     let migration = Migration::new(Arc::clone(&store), Rate::default());
-    let builder = ClusterKit::builder(&format!("node-{number}"), &public_addr)
-        .listen("127.0.0.1:0")
-        .data_dir(dir.join(number.to_string()))
-        .partitions(PARTITIONS)
-        .seeds(seeds.iter().map(|node| node.kit.protocol().node_addr()))
-        .handler(Arc::new(Handler(migration.clone())));
+    let builder = builder(dir, number, &public_addr, seeds).handler(Arc::new(Handler(migration.clone())));
     let kit = builder.launch().await.unwrap();
     let app = clusterkit::http::router(&kit).merge(migration.routes(&kit));
     let served = kit.clone();
@@ -131,6 +135,31 @@ async fn a_partition_can_be_sent_to_another_replica() {
     assert_eq!(second.store.entries(PartitionId(0)).len() as u64, KEYS);
     let nowhere = within(first.migration.send(&first.kit, PartitionId(PARTITIONS), second.kit.node_id()));
     assert!(nowhere.await.is_err());
+}
+
+/// Passes the stages of `catch_up` to the test, and never returns from the hook.
+struct PassesStage(mpsc::Sender<CatchUp>);
+
+impl PartitionHandler for PassesStage {
+    async fn catch_up(&self, stage: CatchUp) -> HookResult {
+        self.0.send(stage).await?;
+        std::future::pending().await
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_hook_waits_until_the_partition_is_cleared() {
+    let dir = TempDir::new().unwrap();
+    let first = start(dir.path(), 1, &[], TestStore::default(), None).await;
+    let (stages, mut received) = mpsc::channel(1);
+    let builder = builder(dir.path(), 2, "127.0.0.1:1", &[&first]).handler(Arc::new(PassesStage(stages)));
+    let _second = builder.launch().await.unwrap();
+    let stage = within(received.recv()).await.unwrap();
+    let store = Arc::new(TestStore::with(PARTITIONS, KEYS));
+    let migration = Migration::new(Arc::clone(&store), Rate::default());
+    stage.context.cancelled().cancel();
+    assert!(within(migration.catch_up(&stage)).await.is_err());
+    assert_eq!(store.entries(stage.partition).len(), 0);
 }
 
 /// Proxy in front of a node. Breaks the first connection on which the node sends more than `bytes_max`

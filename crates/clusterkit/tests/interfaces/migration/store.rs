@@ -98,6 +98,7 @@ impl PartitionStore for TestStore {
     }
 
     async fn clear(&self, partition: PartitionId) -> io::Result<()> {
+        tokio::task::yield_now().await;
         self.0.lock().unwrap().partitions.remove(&partition);
         Ok(())
     }
