@@ -75,7 +75,7 @@ impl AccessTask {
     /// Adopts what the data directory has, or else the CA of a founding token. Returns `None` if the node is insecure.
     pub(super) fn open(shared: &Arc<Shared>, data_dir: &DataDir) -> Result<Option<Self>, StartError> {
         let Some(tls) = shared.tls.clone() else { return Ok(None) };
-        let file = StoredRecord::<Arc<Access>>::new(&shared.settings, data_dir, ACCESS_FILE);
+        let file = StoredRecord::<Arc<Access>>::new(shared, data_dir, ACCESS_FILE);
         let mut access = file.load().unwrap_or_else(|error| {
             // The message of the error would advise an empty data directory.
             warn!(target: LOG, ?error, "cannot read the file of certificates and tokens; taking them from the log of the control plane; the node rewrites the file, so keep the data directory");

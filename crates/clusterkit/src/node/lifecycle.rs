@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clusterkit_core::forming::{Candidate, Greeting};
-use clusterkit_core::id::{BootId, Incarnation, NodeId, StoreId};
+use clusterkit_core::id::{BootId, Incarnation, NodeId, PartitionId, ReplicaUid, StoreId};
 use clusterkit_core::limits::VOTERS_MAX;
 use clusterkit_core::topology::{MembershipStage, Topology};
 use clusterkit_wire::hello;
@@ -22,7 +22,7 @@ use super::admission::is_dialable;
 use super::cluster;
 use super::controller::{self, ControllerInput, INBOX_MAX};
 use super::identity::{DataDir, Membership};
-use super::notes::{KnownMembers, ReplicaNotes, StoredRecord};
+use super::notes::{self, KnownMembers, ReplicaNotes, StoredRecord};
 use super::replica_reports::ReplicaReports;
 use super::search;
 use super::shared::{Counters, Phase, Shared, StageView, StopReason};
@@ -77,11 +77,10 @@ pub(crate) async fn launch(
     let data_dir = DataDir::open(Arc::clone(&settings.disk), &settings.data_dir, &node, store)?;
     data_dir.check_cluster(settings.cluster)?;
     if settings.in_memory {
-        let notes = ReplicaNotes::new(&settings, &data_dir, REPLICAS_FILE);
-        settings.replicas_damaged = notes.load()?.into_iter().collect();
+        settings.replicas_damaged = earlier_replicas(&settings)?.into_iter().collect();
     }
     if let Some(open) = open_storage {
-        let replicas = ReplicaNotes::new(&settings, &data_dir, REPLICAS_FILE).load()?.into_iter().collect();
+        let replicas = earlier_replicas(&settings)?.into_iter().collect();
         let founded_alone = data_dir.identity().membership.as_ref().is_some_and(|it| it.founders.len() == 1);
         let earlier = EarlierRun { replicas, founded_alone };
         let (dir, lock) = (settings.data_dir.clone(), data_dir.lock());
@@ -283,7 +282,7 @@ async fn become_member(
         Some(membership) => membership,
         None => cluster::find(shared, data_dir, &mut inboxes.cluster).await?,
     };
-    let notes = StoredRecord::<KnownMembers>::new(&shared.settings, data_dir, MEMBERS_FILE);
+    let notes = StoredRecord::<KnownMembers>::new(shared, data_dir, MEMBERS_FILE);
     let mut known = match notes.load() {
         Err(error @ (DataDirError::Damaged { .. } | DataDirError::Unreadable { .. })) => {
             // The message of the error would advise an empty data directory.
@@ -325,10 +324,15 @@ async fn become_member(
     Ok(raft)
 }
 
+/// Reads the replicas that the previous run of this node held.
+fn earlier_replicas(settings: &Settings) -> Result<Vec<(PartitionId, ReplicaUid)>, DataDirError> {
+    Ok(notes::read(&*settings.disk, &settings.data_dir, REPLICAS_FILE)?.unwrap_or_default())
+}
+
 /// Starts the agent, which runs hooks and opens leases.
 fn start_agent(shared: &Arc<Shared>, data_dir: &DataDir, inboxes: agent::Inboxes) -> Result<(), StartError> {
     let settings = &shared.settings;
-    let notes = ReplicaNotes::new(settings, data_dir, REPLICAS_FILE);
+    let notes = ReplicaNotes::new(shared, data_dir, REPLICAS_FILE);
     let runner = StageRunner::new(Arc::clone(shared), notes)?;
     spawn_vital(shared, agent::run(Arc::clone(shared), runner, inboxes));
     shared.spawn_until_stop(observe(Arc::clone(shared)));
@@ -541,7 +545,7 @@ async fn reachable(net: &dyn Net, seeds: &[String], addr: &str) -> String {
     }
     warn!(
         target: LOG, %addr,
-        "the advertised address has no host; using loopback, so other machines cannot connect; set --advertise to an address that they can reach"
+        "the advertised address has no host; using loopback, so other machines cannot connect; set --advertise and --advertise-http to addresses that they can reach"
     );
     format!("127.0.0.1:{port}")
 }

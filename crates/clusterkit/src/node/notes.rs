@@ -12,9 +12,10 @@ use clusterkit_storage::worker::IoMode;
 use clusterkit_wire::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio_util::task::TaskTracker;
 
 use super::identity::DataDir;
-use crate::builder::Settings;
+use super::shared::Shared;
 use crate::error::{DataDirError, DirResult};
 
 /// Format version of the files, including the identity.
@@ -60,13 +61,16 @@ pub(super) struct StoredRecord<T> {
     /// Lock of the data directory. Held during each write, even if the caller no longer waits for the
     /// write.
     lock: Arc<DiskLock>,
+    /// Makes a stop wait for each write, so that the directory is free afterwards.
+    tracker: TaskTracker,
     holds: PhantomData<T>,
 }
 
 impl<T: Default + Serialize + DeserializeOwned + Send + 'static> StoredRecord<T> {
-    pub(super) fn new(settings: &Settings, data_dir: &DataDir, name: &'static str) -> Self {
+    pub(super) fn new(shared: &Shared, data_dir: &DataDir, name: &'static str) -> Self {
+        let (settings, tracker) = (&shared.settings, shared.tracker.clone());
         let (disk, dir) = (Arc::clone(&settings.disk), settings.data_dir.clone());
-        Self { disk, dir, name, io: settings.io.clone(), lock: data_dir.lock(), holds: PhantomData }
+        Self { disk, dir, name, io: settings.io.clone(), lock: data_dir.lock(), tracker, holds: PhantomData }
     }
 
     /// Reads the file. Returns the default value if the file doesn't exist.
@@ -77,12 +81,48 @@ impl<T: Default + Serialize + DeserializeOwned + Send + 'static> StoredRecord<T>
     /// Replaces the file. `notes` are durable when the function returns.
     pub(super) async fn save(&self, notes: T) -> DirResult<()> {
         let (disk, file, lock) = (Arc::clone(&self.disk), self.dir.join(self.name), Arc::clone(&self.lock));
+        let running = self.tracker.token();
         // Runs outside the async runtime, because a sync can block.
         let write = move || {
             let written = write(disk.as_ref(), file, &notes);
-            drop(lock);
+            drop((lock, running));
             written
         };
         self.io.run(1, write).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clusterkit_sim_disk::SimDisk;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_stop_waits_for_an_abandoned_write() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(async {
+            let (disk, dir) = (Arc::new(SimDisk::new()), PathBuf::from("/data"));
+            disk.create_dir_all(&dir).unwrap();
+            let (lock, tracker) = (Arc::new(disk.lock(&dir.join("lock")).unwrap()), TaskTracker::new());
+            let record = StoredRecord {
+                disk,
+                dir,
+                name: "number",
+                io: IoMode::Threads,
+                lock,
+                tracker,
+                holds: PhantomData,
+            };
+            let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+            tokio::task::spawn_blocking(move || released.recv());
+            assert!(record.save(7_u8).now_or_never().is_none());
+            record.tracker.close();
+            assert!(record.tracker.wait().now_or_never().is_none());
+            release.send(()).unwrap();
+            record.tracker.wait().await;
+            assert_eq!((record.load().unwrap(), Arc::strong_count(&record.lock)), (7, 1));
+        });
     }
 }
