@@ -107,6 +107,12 @@ func (d *driver) connect(ctx context.Context, cmd *command) error {
 func (d *driver) kvCommand(ctx context.Context, kv clusterkit.KV, cmd *command) (any, error) {
 	key, value, prefix := string(cmd.Key), []byte(cmd.Value), string(cmd.Prefix)
 	switch cmd.Op {
+	case "cancel_get":
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		time.AfterFunc(cmd.Delay.duration(), cancel)
+		_, _, _ = kv.Get(ctx, key)
+		return nil, nil
 	case "get":
 		entry, found, err := kv.Get(ctx, key)
 		return when(found, entryObject(entry)), err

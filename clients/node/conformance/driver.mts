@@ -74,6 +74,10 @@ const operations: Record<string, (c: Command) => unknown> = {
   route_version: async () => (await client.topology()).version,
 
   get: async (c) => entryJson(await kv(c).get(bytes(c.key))),
+  async cancel_get(c) {
+    const signal = AbortSignal.timeout(c.delay_ms);
+    await Promise.allSettled([kv(c).get(bytes(c.key), { signal })]);
+  },
   exists: (c) => kv(c).exists(bytes(c.key)),
   async ttl(c) {
     const ttlMs = await kv(c).ttl(bytes(c.key));

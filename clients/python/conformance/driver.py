@@ -10,6 +10,7 @@ import threading
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
@@ -125,6 +126,10 @@ class Driver:
                 return route and {"partition": route.partition, "leader": route.leader, "replicas": route.replicas}
             case "get":
                 return show_entry(await call(client.get_entry, key))
+            case "cancel_get":
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(call(client.get_entry, key), command["delay_ms"] / 1000)
+                return None
             case "ttl":
                 ttl = await call(client.ttl, key)
                 return "missing" if ttl is None else "never" if ttl == math.inf else round(ttl * 1000)

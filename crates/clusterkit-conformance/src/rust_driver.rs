@@ -124,6 +124,10 @@ impl State {
         };
         Ok(match text(&command["op"]) {
             "get" => entry(kv.get(key).await?),
+            "cancel_get" => {
+                let delay = millis(&command["delay_ms"]).expect("a delay");
+                json!(drop(tokio::time::timeout(delay, kv.get(key)).await))
+            }
             "exists" => json!(kv.exists(key).await?),
             "ttl" => match kv.ttl(key).await? {
                 Ttl::Expires(ttl) => json!(ttl.as_millis()),

@@ -244,7 +244,8 @@ export class RunningCall {
     this.#failed.add(address);
     const isLate = signal.reason === TIMED_OUT && this.#overload === undefined;
     if (isLate || !signal.aborted) this.#cluster.routes.peer(address).breaker.failed(performance.now());
-    if (isLate || !this.#signal.aborted) this.#cluster.follower.refresh();
+    // Also after a cancellation: a program with short timeouts of its own would keep using a node that hangs.
+    if (isLate || !this.#signal.aborted || !this.#call.waitMs) this.#cluster.follower.refresh();
     return { type: isSuperseded ? "leader_changed" : "failed", maybeExecuted: wasSent };
   }
 

@@ -91,6 +91,11 @@ class RunningCall:
             if self._under_way is not None:
                 self._policy.is_unknown = True
                 self._handle_failure(self._under_way, AttemptError(Failure.UNKNOWN, "no response in time"))
+        except asyncio.CancelledError:
+            # A program with short timeouts of its own would keep using a node that hangs.
+            if self._under_way is not None and not self._call.wait:
+                self._router.wanted.set()
+            raise
         finally:
             self._release_number()
         if reply is None:

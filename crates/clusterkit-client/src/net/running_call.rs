@@ -56,6 +56,18 @@ struct RunningCall<'a> {
     overload: Option<Option<Duration>>,
 }
 
+/// Requests a newer topology if a call ends during an attempt. Otherwise a program with short timeouts of its own would keep
+/// using a node that hangs.
+struct RefreshOnDrop<'a>(Option<&'a Shared>);
+
+impl Drop for RefreshOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(shared) = self.0 {
+            shared.cache.wanted.notify_one();
+        }
+    }
+}
+
 impl Shared {
     /// Executes `call` within its deadline.
     pub(crate) fn run<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Reply, Error>> {
@@ -273,6 +285,7 @@ impl RunningCall<'_> {
         };
         shared.nodes.sent(&addr);
         self.is_under_way = true;
+        let mut unanswered = RefreshOnDrop(call.wait.is_zero().then_some(shared));
         let response = tokio::select! {
             biased;
             response = shared.http.send(&addr, request, patience) => response,
@@ -280,6 +293,7 @@ impl RunningCall<'_> {
                 Err(AttemptError::Moved)
             }
         };
+        unanswered.0.take();
         drop(permit);
         match response.and_then(refuse_foreign_404) {
             Ok(response) => self.handle_response(&addr, response),

@@ -87,6 +87,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     the_end_of_a_stream_refreshes_the_topology,
     a_hanging_write_is_sent_to_the_new_leader,
     a_client_of_a_cut_off_node_learns_the_new_topology_from_others,
+    a_client_whose_calls_are_cancelled_early_learns_the_new_topology,
     the_topology_is_followed_until_the_client_is_closed,
     a_response_with_a_newer_epoch_or_version_refreshes_the_topology,
     with_an_unknown_hash_requests_go_to_any_node_and_writes_are_not_repeated,
@@ -670,6 +671,22 @@ async fn a_client_of_a_cut_off_node_learns_the_new_topology_from_others(language
     };
     tokio::join!(get_a(&client), elect);
     assert_eq!(cluster.lines(), ["n1 GET /v1/kv/a direct", "n3 GET /v1/kv/a direct"]);
+}
+
+async fn a_client_whose_calls_are_cancelled_early_learns_the_new_topology(language: Language) {
+    let (cluster, client) = (Cluster::start(hanging_leader).await, language.driver());
+    client.ok("connect", json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": DEADLINE_MS})).await;
+    until(|| cluster.waiting() == 1).await;
+    cluster.cut_off.set("n1").unwrap();
+    cluster.publish(2, "crc16-slots", &[("n3", 2)]);
+    // Together, the calls take less time than the request for the topology that hangs at n1.
+    for _ in 0..200 {
+        client.ok("cancel_get", json!({"key": "a", "delay_ms": 100})).await;
+        if client.ok("route_version", json!({})).await == 2 {
+            return;
+        }
+    }
+    panic!("the client still uses the old topology");
 }
 
 async fn the_topology_is_followed_until_the_client_is_closed(language: Language) {
