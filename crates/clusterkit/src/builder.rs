@@ -204,8 +204,8 @@ impl Builder {
     /// `*.example.com` stands for all names below a domain, and `*` for all names.
     ///
     /// The node always answers to IP addresses, `localhost`, its id, and the hosts of its own addresses. It refuses other
-    /// names, because a web page could make its own name resolve to the node (DNS rebinding). The certificate of the node is
-    /// valid for the same names.
+    /// names, because a web page could make its own name resolve to the node (DNS rebinding). The certificate of the node has
+    /// these names too, but in TLS, `*.example.com` covers only one further label, and `*` covers nothing.
     pub fn allowed_hosts<S: Into<String>>(mut self, hosts: impl IntoIterator<Item = S>) -> Self {
         // Without brackets, the last group of an IPv6 address would be read as a port.
         let hosts = hosts.into_iter().map(Into::into);

@@ -373,7 +373,7 @@ impl Protocol<'_> {
     /// other replica could lead it; the lease is then valid again as soon as this node knows the next version
     /// of the record. If the report is rejected because the record had already changed, the lease is valid
     /// again as soon as this node knows that record, provided that it still leads. After every other error,
-    /// the lease stays invalid until the record changes: call this method again.
+    /// or if the future is dropped, the lease stays invalid until the record changes: call this method again.
     pub async fn report_stalled(self, partition: PartitionId) -> Result<Applied, ChangeError> {
         let record = self.record(partition)?;
         self.resign(partition, record.epoch, record.version).await
