@@ -239,6 +239,7 @@ impl Data {
             leases: PublishedLeases::default(),
             requests: Semaphore::new(REQUESTS_MAX),
             node: OnceLock::new(),
+            runtime: OnceLock::new(),
             running: watch::Sender::new(false),
             tracker: TaskTracker::new(),
             stop: CancellationToken::new(),
@@ -372,6 +373,7 @@ impl Data {
         let (shared, node) = (self.shared.clone(), node.clone());
         // Requests may arrive as soon as the node listens. They wait until the engine runs. `node` is set
         // only here.
+        drop(shared.runtime.set(tokio::runtime::Handle::current()));
         drop(shared.node.set(node.clone()));
         self.shared.spawn(async move {
             let starting = inboxes.into_iter().map(async |mut inbox| {

@@ -146,6 +146,6 @@ const _: () = {
     let round_secs = ((SNAPSHOTS_MAX + SNAPSHOTS_URGENT_MAX) * turn_bytes) as u64 / COPY_RATE_MIN;
     assert!(round_secs + SNAPSHOT_CHUNK_TIMEOUT.as_secs() < SNAPSHOT_IDLE_MAX.as_secs());
 };
-// A node that doesn't answer the probe counts as silent at once.
+// A node that answers neither a request nor the following probe counts as silent at once.
 const _: () = assert!(PROBE_EVERY.as_millis() + PROBE_TIMEOUT.as_millis() >= SILENCE_MAX.as_millis());
 const _: () = assert!(RESULTS_MAX >= 2 * clusterkit_core::replica::WRITES_MAX);

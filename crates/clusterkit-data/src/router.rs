@@ -14,7 +14,6 @@ use clusterkit_core::replica::{
 };
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{MembershipStage, Partition, Topology};
-use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
@@ -673,7 +672,7 @@ impl Router<'_> {
                 shared.detours.note_silent(since, &peer);
             }
         };
-        Some(self.shared.tracker.spawn(probe.boxed()))
+        Some(self.shared.spawn(probe))
     }
 
     /// Ends once a node turns out not to answer at all. Keeps waiting for a node that is only slow with one

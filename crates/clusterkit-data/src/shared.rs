@@ -10,7 +10,9 @@ use clusterkit_core::time::Instant;
 use clusterkit_storage::worker::IoMode;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -55,6 +57,8 @@ pub(crate) struct Shared {
     pub(crate) requests: Semaphore,
     /// The node. Set by [`Data::run`](crate::Data::run).
     pub(crate) node: OnceLock<ClusterKit>,
+    /// The runtime of the node's tasks. Set with `node`.
+    pub(crate) runtime: OnceLock<Handle>,
     pub(crate) running: watch::Sender<bool>,
     pub(crate) tracker: TaskTracker,
     pub(crate) stop: CancellationToken,
@@ -85,10 +89,14 @@ impl Storage {
 }
 
 impl Shared {
-    /// Starts a task that the stop of the node waits for.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    /// Starts a task that the stop of the node waits for. It runs on the node's runtime, because that of a caller may become idle.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let runtime = self.runtime.get().cloned().unwrap_or_else(Handle::current);
         // With a box, tokio's code for tasks is compiled once, and not for each caller.
-        self.tracker.spawn(task.boxed());
+        self.tracker.spawn_on(task.boxed(), &runtime)
     }
 
     /// Returns the handles of the storage. `None` before the storage is opened and once it is closed.

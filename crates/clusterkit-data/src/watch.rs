@@ -318,11 +318,16 @@ impl Watch {
         let running = self.fetch.get_or_insert_with(|| {
             let request = fetch(self.shared.clone(), node.clone(), self.partition, from);
             let request = self.shared.stop.clone().run_until_cancelled_owned(request).map(Option::flatten);
-            Fetch { from, task: AbortOnDropHandle::new(self.shared.tracker.spawn(request.boxed())) }
+            Fetch { from, task: AbortOnDropHandle::new(self.shared.spawn(request)) }
         });
         let fetched = (&mut running.task).await;
         self.fetch = None;
-        match fetched.ok()?? {
+        let fetched = fetched.unwrap_or_else(|error| match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            // The node's runtime has ended, so no other node can be asked.
+            Err(_) => Some(Fetched::Lost),
+        });
+        match fetched? {
             Fetched::Events { events, next } => {
                 self.next = Some(next);
                 Some(Ok(events))
@@ -332,7 +337,7 @@ impl Watch {
     }
 }
 
-/// Requests the events from a position on from the other nodes, in turn. Returns `None` if it is time to try again.
+/// Requests the events from a position on from the other nodes, in turn. Returns `None`, after a pause, if no node has provided them yet.
 async fn fetch(
     shared: Arc<Shared>,
     node: ClusterKit,

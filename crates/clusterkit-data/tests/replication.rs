@@ -429,15 +429,22 @@ async fn a_watch_catches_up_although_each_call_is_cancelled() {
     let seeds = [nodes[0].kit.protocol().node_addr()];
     nodes.push(start_with(dir.path(), 2, &seeds, |builder| builder.holds_data(false)).await);
     let mut watch = nodes[1].data.watch(partition, written.offset);
+    // The caller's runtime runs no tasks.
+    let idle = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let mut poll_once = || {
+        let _entered = idle.enter();
+        watch.next().now_or_never()
+    };
     let events = within(async {
         loop {
-            match watch.next().now_or_never() {
+            match poll_once() {
                 Some(events) => break events,
                 None => tokio::time::sleep(Duration::from_millis(1)).await, // tidy: polling
             }
         }
     });
     assert_eq!(events.await, Some(Ok(vec![(written.offset, "early".into())])));
+    idle.shutdown_background();
     for node in nodes {
         stop(node).await;
     }
