@@ -56,7 +56,7 @@ struct RunningCall<'a> {
     overload: Option<Option<Duration>>,
 }
 
-/// Requests a newer topology if a call ends during an attempt. Otherwise a program with short timeouts of its own would keep
+/// Requests a newer topology if a call is cancelled or times out during an attempt. Otherwise a program with short timeouts of its own would keep
 /// using a node that hangs.
 struct RefreshOnDrop<'a>(Option<&'a Shared>);
 

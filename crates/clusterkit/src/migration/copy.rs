@@ -29,14 +29,17 @@ type Client = MigrationServiceClient<Channel>;
 
 impl Migration {
     /// Implements the hook [`catch_up`](crate::hooks::PartitionHandler::catch_up): deletes the existing data
-    /// of the partition and copies everything from the leader. If the hook is cancelled, finishes only the deletion.
+    /// of the partition and copies everything from the leader. If the hook is cancelled, finishes only a deletion that has begun.
     ///
     /// # Errors
     ///
     /// Refuses with the [`CopyError`] as the reason. If the leader or the replicas of the partition have
     /// changed, defers the hook instead.
     pub async fn catch_up(&self, stage: &CatchUp) -> HookResult {
-        // Not cancelled: a deletion that continued in the background could remove the entries of the next copy.
+        if stage.context.cancelled().is_cancelled() {
+            return Err(HookError::defer(ATTEMPT_PAUSE));
+        }
+        // Not interrupted: a deletion that continued in the background could remove the entries of the next copy.
         self.0.store.clear(stage.partition).await.map_err(CopyError::Store)?;
         tokio::select! {
             copied = self.copy(stage, &stage.leader) => match copied {

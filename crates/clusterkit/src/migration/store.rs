@@ -18,8 +18,9 @@ use crate::net::BoxFuture;
 /// - A leader must store a write before it sends it to the other holders. Nodes that copy from the leader
 ///   then receive it either in the copy or directly.
 ///
-/// The future of a call can be dropped: that of `write` when a copy is interrupted, that of `clear` a second after its hook was
-/// cancelled. If the work then continues, in a thread or in another process, it must end before a later change of the partition begins.
+/// The future of a call can be dropped: that of `write` when a copy is interrupted, that of `clear` when the node stops, or
+/// `cancel_grace` (1 s by default) after its hook was cancelled.
+/// If the work then continues, in a thread or in another process, it must end before a later change of the partition begins.
 /// For example, move the guard of a lock into the closure of `spawn_blocking`. Otherwise a late `clear` deletes entries of the next copy.
 pub trait PartitionStore: Send + Sync + 'static {
     /// Error of the storage.

@@ -157,9 +157,14 @@ async fn a_cancelled_hook_waits_until_the_partition_is_cleared() {
     let stage = within(received.recv()).await.unwrap();
     let store = Arc::new(TestStore::with(PARTITIONS, KEYS));
     let migration = Migration::new(Arc::clone(&store), Rate::default());
-    stage.context.cancelled().cancel();
-    assert!(within(migration.catch_up(&stage)).await.is_err());
-    assert_eq!(store.entries(stage.partition).len(), 0);
+    let cancel = async { stage.context.cancelled().cancel() };
+    let (result, ()) = tokio::join!(biased; within(migration.catch_up(&stage)), cancel);
+    assert_eq!((result.is_err(), store.entries(stage.partition).len()), (true, 0));
+
+    // A hook that is already cancelled deletes nothing.
+    let store = Arc::new(TestStore::with(PARTITIONS, 7));
+    let result = within(Migration::new(Arc::clone(&store), Rate::default()).catch_up(&stage)).await;
+    assert_eq!((result.is_err(), store.entries(stage.partition).len()), (true, 7));
 }
 
 /// Proxy in front of a node. Breaks the first connection on which the node sends more than `bytes_max`
