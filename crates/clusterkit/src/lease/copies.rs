@@ -95,9 +95,10 @@ impl Replicas {
     /// Handles the beginning of a copy on `node`. Returns false if the copy would not count, or if this node
     /// does not know the copy's epoch yet. `connected_at` is the start of the connection that brought the notice.
     pub(crate) fn begin_copy(&self, node: &NodeId, copy: CopyId, connected_at: Instant) -> bool {
+        // Locked first: by an outdated topology, the copies of newer replicas would not count and be removed.
+        let mut copies = self.copies.lock();
         let topology = self.current();
         let Some(record) = topology.partition(self.partition) else { return false };
-        let mut copies = self.copies.lock();
         copies.retain(|node, copy| copy.id.counts(record, node));
         // A notice of an earlier attempt would hide the writes that the current attempt has missed.
         let is_late = copies.get(node).is_some_and(|known| connected_at < known.connected_at);
@@ -155,5 +156,32 @@ impl Replicas {
 
     fn current(&self) -> Arc<Topology> {
         Arc::clone(&self.topology.borrow())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// With a topology from before the lock, a delayed thread would remove the complete copy of a newer replica.
+    #[test]
+    fn the_beginning_of_a_copy_reads_the_topology_under_the_lock() {
+        let (sender, topology) = watch::channel(Arc::default());
+        let replicas = Replicas::new(PartitionId(0), topology);
+        let copy = CopyId { epoch: Epoch(1), uid: ReplicaUid(1), out_of_sync_count: 0 };
+        let deadline = Instant::now() + Duration::from_secs(60);
+        thread::scope(|scope| {
+            // Nobody can read the topology during this closure.
+            sender.send_modify(|_| {
+                scope.spawn(|| replicas.begin_copy(&NodeId::new("a").unwrap(), copy, Instant::now()));
+                while !replicas.copies.is_locked() {
+                    assert!(Instant::now() < deadline, "the copies were not locked first");
+                    thread::yield_now();
+                }
+            });
+        });
     }
 }
