@@ -11,7 +11,6 @@ use clusterkit_core::control::{Command, Rejected};
 use clusterkit_core::id::{Epoch, NodeId, PartitionId, PartitionVersion};
 use clusterkit_core::topology::{Health, HealthReason, Node, Partition, Topology};
 use tokio::sync::watch;
-use tokio_util::sync::DropGuard;
 
 use crate::builder::Builder;
 use crate::changes::Admin;
@@ -37,7 +36,15 @@ pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct ClusterKit {
     shared: Arc<Shared>,
     /// `None` in handles that the node passes to the program's own handlers.
-    _abrupt_stop: Option<Arc<DropGuard>>,
+    _abrupt_stop: Option<Arc<AbortOnDrop>>,
+}
+
+struct AbortOnDrop(Arc<Shared>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 impl fmt::Debug for ClusterKit {
@@ -55,7 +62,7 @@ impl ClusterKit {
     }
 
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let guard = shared.stop.clone().drop_guard();
+        let guard = AbortOnDrop(Arc::clone(&shared));
         Self { shared, _abrupt_stop: Some(Arc::new(guard)) }
     }
 

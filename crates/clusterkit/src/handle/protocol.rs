@@ -80,8 +80,7 @@ impl Protocol<'_> {
     /// [`stop`](ClusterKit::stop), it doesn't wait for the handover of partitions. Once the process has exited too,
     /// the other nodes elect new leaders within a fraction of a second.
     pub async fn abort(self) {
-        self.ck.shared.leases.support.end();
-        self.ck.shared.stop.cancel();
+        self.ck.shared.abort();
         // The reason for the stop does not matter here.
         drop(self.ck.stopped().await);
     }

@@ -236,6 +236,12 @@ impl Shared {
         self.tracker.spawn(task.boxed());
     }
 
+    /// Ends the leases, and then the node's tasks. In this order, because other nodes lead as soon as the port is closed.
+    pub(crate) fn abort(&self) {
+        self.leases.support.end();
+        self.stop.cancel();
+    }
+
     /// Starts a task that is dropped when the node stops.
     pub(crate) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn(self.stop.clone().run_until_cancelled_owned(task).map(drop));

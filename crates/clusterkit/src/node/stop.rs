@@ -48,9 +48,7 @@ pub(super) async fn shut_down(shared: &Arc<Shared>, reason: &StopReason) {
     if let Some(raft) = shared.raft.get() {
         raft.shutdown().await;
     }
-    // Before the port closes, because other nodes lead as soon as their probes are refused.
-    shared.leases.support.end();
-    shared.stop.cancel();
+    shared.abort();
     shared.events.close();
     shared.tracker.close();
     if let Some(raft) = shared.raft.get() {

@@ -240,3 +240,13 @@ fn leases_end_when_the_runtime_of_their_node_is_dropped() {
     drop(runtime);
     assert_eq!(lease.begin().err(), Some(LeaseLost::Stopped));
 }
+
+#[tokio::test(start_paused = true)]
+async fn leases_end_at_once_when_the_last_handle_is_dropped() {
+    let mut cluster = Cluster::new();
+    let kit = cluster.builder(1).expect(1).start().await.expect("the node starts");
+    kit.protocol().route_partition_settled(P, PATIENCE).await;
+    let lease = kit.lead(P).expect("the node leads");
+    drop(kit);
+    assert_eq!(lease.check(), Err(LeaseLost::Stopped));
+}
