@@ -629,4 +629,17 @@ mod tests {
         run_shard(data.shared().clone(), async { panic!("a bug") }).await;
         assert_matches!(*data.stopped().await.unwrap_err(), StorageError::Panicked);
     }
+
+    /// An input that is sent while the engine ends can stay in the closed channel, together with its reply channel.
+    #[tokio::test]
+    async fn a_question_to_an_ended_engine_does_not_wait_for_its_reply_channel() {
+        let data = Data::new(Options::new("partitions"), Registers);
+        data.startup.lock().inboxes.clear();
+        let (partition, mut stuck) = (PartitionId(0), None);
+        let asked = data.shared().ask_engine::<()>(partition, |reply| {
+            stuck = Some(reply);
+            Input::Status { partition, reply: tokio::sync::oneshot::channel().0 }
+        });
+        assert_eq!(futures_util::FutureExt::now_or_never(asked), Some(None));
+    }
 }

@@ -117,9 +117,14 @@ impl Shared {
         partition: PartitionId,
         input: impl FnOnce(oneshot::Sender<T>) -> Input,
     ) -> Option<T> {
-        let (reply, response) = oneshot::channel();
+        let (reply, mut response) = oneshot::channel();
         self.send_input(partition, input(reply)).await;
-        response.await.ok()
+        tokio::select! {
+            biased;
+            response = &mut response => response.ok(),
+            // An input that is sent while the engine ends can stay in the closed channel.
+            () = self.shards.inputs(partition).closed() => response.try_recv().ok(),
+        }
     }
 
     /// Returns the wall-clock time that the timestamps of records follow, in milliseconds since 1970 (rule W3).
