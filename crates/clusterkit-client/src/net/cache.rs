@@ -64,8 +64,9 @@ impl Cache {
 
     /// Remembers the leader of a partition, unless the topology or an earlier response is at least as new.
     pub(super) fn learn(&self, partition: PartitionId, epoch: u64, leader: &str) {
-        let is_newer = self.routes().route(partition).is_some_and(|route| route.epoch < epoch);
+        // Locked first, so that `adopt` removes the hint if its topology arrives meanwhile.
         let mut learned = self.learned.lock();
+        let is_newer = self.routes().route(partition).is_some_and(|route| route.epoch < epoch);
         let is_newest = learned.get(&partition).is_none_or(|known| known.epoch < epoch);
         let has_room = learned.len() < LEARNED_MAX || learned.contains_key(&partition);
         if is_newer && is_newest && has_room {
@@ -105,5 +106,29 @@ impl Cache {
             }
         }
         addrs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    /// With a topology from before the lock, a delayed thread could add an outdated hint after `adopt` has removed such hints.
+    #[test]
+    fn a_hint_is_compared_with_the_topology_under_the_lock() {
+        let (cache, deadline) = (Cache::new(Vec::new()), Instant::now() + Duration::from_secs(60));
+        thread::scope(|scope| {
+            // Nobody can read the topology during this closure.
+            cache.routes.send_modify(|_| {
+                scope.spawn(|| cache.learn(PartitionId(0), 1, "a:1"));
+                while !cache.learned.is_locked() {
+                    assert!(Instant::now() < deadline, "the hints were not locked first");
+                    thread::yield_now();
+                }
+            });
+        });
     }
 }
