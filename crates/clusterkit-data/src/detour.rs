@@ -122,12 +122,15 @@ impl Detours {
         });
     }
 
-    /// Notes a topology that another node has sent.
+    /// Notes a topology that another node has sent, unless its version was adopted meanwhile.
     pub(crate) fn note_missed(&self, now: Instant, topology: Arc<Topology>) {
         for record in &topology.partitions {
             self.note_outdated(now, record.id, record.epoch);
         }
-        self.missed.send_replace(Some(self.newest(topology)));
+        let adopted = self.adopted.lock();
+        if adopted.as_ref().is_none_or(|adopted| adopted.version < topology.version) {
+            self.missed.send_replace(Some(self.newest(topology)));
+        }
     }
 
     /// Returns `topology`, or a newer one that another node has sent.
@@ -254,5 +257,13 @@ mod tests {
         assert_eq!(around(&detours, later), "- - -");
         detours.note_outdated(begun, P, Epoch(2));
         assert_eq!(around(&detours, later), "- - -", "the topology has overtaken this report");
+    }
+
+    #[test]
+    fn a_topology_that_was_adopted_meanwhile_is_not_kept_as_missed() {
+        let (detours, topology) = (Detours::default(), Arc::new(Topology::default()));
+        detours.note_adopted(&topology);
+        detours.note_missed(Instant::ORIGIN, topology);
+        assert!(detours.missed.borrow().is_none());
     }
 }

@@ -324,8 +324,11 @@ impl Watch {
         self.fetch = None;
         let fetched = fetched.unwrap_or_else(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The node's runtime has ended, so no other node can be asked.
-            Err(_) => Some(Fetched::Lost),
+            // The node's runtime has ended.
+            Err(_) => {
+                self.shared.stop.cancel();
+                None
+            }
         });
         match fetched? {
             Fetched::Events { events, next } => {

@@ -450,6 +450,23 @@ async fn a_watch_catches_up_although_each_call_is_cancelled() {
     }
 }
 
+#[test]
+fn a_watch_ends_without_reporting_a_loss_when_the_runtime_of_its_node_is_dropped() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (dir, partition) = (TempDir::new().unwrap(), PartitionId(1));
+    let (_nodes, _following, mut watch) = runtime().block_on(async {
+        let mut nodes = cluster(dir.path(), 1).await;
+        let written = within(nodes[0].data.write(partition, "early", &write_options())).await.unwrap();
+        let seeds = [nodes[0].kit.protocol().node_addr()];
+        nodes.push(start_with(dir.path(), 2, &seeds, |builder| builder.holds_data(false)).await);
+        let mut following = nodes[1].data.watch_from_now(partition);
+        within(following.position()).await.unwrap();
+        let watch = nodes[1].data.watch(partition, written.offset);
+        (nodes, following, watch)
+    });
+    assert_eq!(runtime().block_on(within(watch.next())), None);
+}
+
 /// Writes these numbers as commands, spread over all partitions. Returns the partition and offset of each.
 async fn write_all(writer: &Data, numbers: std::ops::Range<u32>) -> BTreeSet<(PartitionId, u64, Bytes)> {
     let mut written = BTreeSet::new();
