@@ -106,7 +106,8 @@ fn send_heartbeats(controller: &mut Controller, state: &ControlState, now: Insta
 
 /// Returns the time that the controller works during one second in which nothing happens.
 fn idle_second(state: &ControlState) -> Duration {
-    let mut controller = Controller::new(ControllerConfig::default(), node(0), state.clone(), at(0));
+    let mut controller =
+        Controller::new(ControllerConfig::default(), node(0), BootId(0), state.clone(), at(0));
     controller.handle_timeout(at(0));
     let begun = WallInstant::now();
     for now in (1..=1_000).map(at) {
@@ -124,7 +125,8 @@ fn idle_second(state: &ControlState) -> Duration {
 /// Kills a node, and carries out the controller's actions until every partition has another leader.
 fn fail_node(state: &ControlState, dead: &NodeId) -> Failover {
     let mut state = state.clone();
-    let mut controller = Controller::new(ControllerConfig::default(), node(0), state.clone(), at(0));
+    let mut controller =
+        Controller::new(ControllerConfig::default(), node(0), BootId(0), state.clone(), at(0));
     send_heartbeats(&mut controller, &state, at(1));
     let now = at(2);
     controller.handle_connection_lost(now, dead);

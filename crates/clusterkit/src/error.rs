@@ -558,8 +558,9 @@ pub enum ChangeError {
     /// The control plane rejected the change. Nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// There is no reachable controller at the moment. Nothing changed; try again.
-    #[error("no controller is reachable; nothing changed, try again")]
+    /// There is no reachable controller at the moment, or the controller is still storing an earlier drain or removal.
+    /// Nothing changed; try again.
+    #[error("no controller is reachable, or it is busy with an earlier change; nothing changed, try again")]
     NoController,
     /// The response was lost, so the change may or may not have been made. Check before you repeat it: a
     /// repeated change of the topology does no harm, but a repeated rotation of the CA rotates again.

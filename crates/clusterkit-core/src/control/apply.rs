@@ -314,7 +314,8 @@ impl ControlState {
 
     fn check_droppable(&self, record: &Partition, node: &NodeId) -> Result<(), Rejected> {
         ensure(record, !record.is_led_by(node) && record.transfer_target.as_ref() != Some(node))?;
-        let left = record.in_sync.iter().filter(|member| *member != node).count();
+        let left =
+            record.in_sync.iter().filter(|member| *member != node && record.is_electable(member)).count();
         let needed = self.copies_kept_min(record);
         if left < needed as usize || !self.has_other_candidate(record, node) {
             return Err(Rejected::BelowMinInSync { partition: record.id, min_in_sync: needed });

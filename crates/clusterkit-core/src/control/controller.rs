@@ -13,7 +13,9 @@ use super::reports::{Reports, StuckMoves};
 use super::state::ControlState;
 use super::voters::{VoterAction, VoterSet, VoterStep, next_voter_step};
 use crate::handoff::{Position, Report};
-use crate::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
+use crate::id::{
+    BootId, Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion,
+};
 use crate::member::{self, Detector, Member, ProbeOutcome, ProbeToken};
 use crate::time::Instant;
 use crate::topology::{Liveness, MembershipStage, Node};
@@ -66,6 +68,7 @@ impl Default for ControllerConfig {
 pub struct Controller {
     config: ControllerConfig,
     me: NodeId,
+    boot: BootId,
     /// True if this node is about to stop.
     is_stopping: bool,
     state: ControlState,
@@ -133,10 +136,16 @@ struct Proposal {
 }
 
 impl Controller {
-    /// Creates the controller of node `me`, which took over the control plane at `now`. `state` is the state
+    /// Creates the controller of the run `boot` of node `me`, which took over the control plane at `now`. `state` is the state
     /// that the node has applied so far.
     #[must_use]
-    pub fn new(config: ControllerConfig, me: NodeId, state: ControlState, now: Instant) -> Self {
+    pub fn new(
+        config: ControllerConfig,
+        me: NodeId,
+        boot: BootId,
+        state: ControlState,
+        now: Instant,
+    ) -> Self {
         let is_shorter = config.detector.dead_after < state.dead_after();
         let inherited_support_end = if is_shorter { now + state.dead_after() } else { now };
         let mut detector = Detector::new(config.detector.clone(), now);
@@ -148,6 +157,7 @@ impl Controller {
             voters: VoterSet::default(),
             config,
             me,
+            boot,
             is_stopping: false,
             state: ControlState::default(),
             unrecorded: BTreeMap::new(),
@@ -460,7 +470,10 @@ impl Controller {
 
     /// Records the liveness of the controller's own node, which the failure detector doesn't watch.
     fn record_own_liveness(&mut self) {
-        let Some(node) = self.state.topology.node(&self.me) else { return };
+        // Until this run has registered, the record describes an earlier run, which must not be recorded as alive.
+        let Some(node) = self.state.topology.node(&self.me).filter(|node| node.boot == self.boot) else {
+            return;
+        };
         let is_stopping = self.is_stopping || node.is_stopping();
         let liveness = if is_stopping { Liveness::Stopping } else { Liveness::Alive };
         let is_proposed = self.unrecorded.get(&self.me).is_some_and(|change| change.liveness == liveness);

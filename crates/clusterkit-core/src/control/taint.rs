@@ -36,6 +36,9 @@ impl ControlState {
     ) -> CommandResult {
         self.check_incarnation(node, run)?;
         ensure(record, record.holds(node))?;
+        // The node may have been declared dead in the same round, which has listed this replica as intact.
+        let uid = record.replica(node).map(|replica| replica.uid);
+        record.intact.retain(|copy| Some(copy.uid) != uid);
         self.replace_replica(record, node);
         Ok(Applied::Changed)
     }

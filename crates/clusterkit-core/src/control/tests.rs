@@ -115,6 +115,12 @@ impl World {
         self.apply(&Command::SetLiveness { changes: vec![change] }).unwrap();
     }
 
+    /// Returns a controller on the current run of node 1.
+    fn controller(&self, config: ControllerConfig, now: crate::time::Instant) -> Controller {
+        let boot = self.state.topology.node(&node(1)).unwrap().boot;
+        Controller::new(config, node(1), boot, self.state.clone(), now)
+    }
+
     fn incarnation(&self, number: u64) -> Incarnation {
         self.state.topology.node(&node(number)).unwrap().incarnation
     }
@@ -603,6 +609,22 @@ fn a_wiped_replica_that_the_in_sync_set_needs_cannot_lead() {
     world.settle();
     assert_eq!(world.count(|record| record.tainted.is_empty()), 8);
     assert!(world.led_by(2) > 0);
+}
+
+#[test]
+fn a_replica_that_was_replaced_while_its_node_was_dead_is_not_readmitted() {
+    let mut world = World::formed(3, 1, 3);
+    let leader = world.record(0).leader.clone().unwrap();
+    let number = leader.as_str()[1..].parse().unwrap();
+    world.report(number, Liveness::Dead);
+    assert_eq!(world.record(0).intact.len(), 1);
+    let (partition, version, incarnation) =
+        (PartitionId(0), world.record(0).version, world.incarnation(number));
+    world.apply(&Command::ReplaceReplica { partition, version, node: leader.clone(), incarnation }).unwrap();
+    let replaced = world.record(0).replicas.clone();
+    world.report(number, Liveness::Alive);
+    assert!(!world.record(0).is_electable(&leader), "the replica is empty");
+    assert_eq!(world.record(0).replicas, replaced);
 }
 
 #[test]

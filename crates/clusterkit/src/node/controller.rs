@@ -35,6 +35,8 @@ pub(super) const INBOX_MAX: usize = 8_192;
 const INPUTS_PER_STEP: usize = 256;
 /// Interval at which the set of voters is checked.
 const VOTER_CHECK: Duration = Duration::from_millis(500);
+/// Maximum wait for the [`DepartureLock`]. It is below [`CONTROLLER_TIMEOUT`], so the requester learns that nothing was written.
+const DEPARTURE_WAIT: Duration = Duration::from_secs(2);
 /// How long the controller waits for the other founders once a majority of the voters has registered.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two warnings that no majority of the voters has registered.
@@ -105,6 +107,8 @@ pub(super) async fn run(
         tokio::select! {
             alive = raft.leadership_changed(leadership) => if !alive { return },
             Some(input) = inbox.recv() => refuse(input),
+            // The term may have failed to begin, and no input arrives if other nodes can't connect to this node.
+            () = tokio::time::sleep(VOTER_CHECK), if leadership.is_me => {}
             () = shared.stop.cancelled() => return,
         }
     }
@@ -151,7 +155,7 @@ impl ControllerTerm<'_> {
                 "the cluster had a longer `dead_after`; silent nodes are declared dead only after earlier leases have expired"
             );
         }
-        let mut controller = Controller::new(config, me, state, self.shared.now());
+        let mut controller = Controller::new(config, me, self.shared.boot, state, self.shared.now());
         self.take_over_silence(&mut controller);
         if *self.has_handed_over {
             controller.assume_handed_over();
@@ -424,7 +428,7 @@ impl ControllerTerm<'_> {
     fn propose(&self, token: u64, commands: Vec<Command>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
         self.spawn(async move {
-            let outcome = timed_propose(&shared, &raft, &commands).await;
+            let outcome = timed_propose(&shared, &raft, &commands, CONTROLLER_TIMEOUT).await;
             log_proposal(&commands, &outcome);
             ControllerTaskResult::Proposal { token, written: outcome.is_ok() }
         });
@@ -535,18 +539,25 @@ pub(super) async fn checked_propose(
     command: Command,
 ) -> ProposeResult {
     if departing_node(&command).is_none() {
-        return timed_propose(shared, raft, &[command]).await;
+        return timed_propose(shared, raft, &[command], CONTROLLER_TIMEOUT).await;
     }
-    let _turn = departure.lock().await;
+    let turn = tokio::time::timeout(DEPARTURE_WAIT, departure.lock()).await;
+    let _turn = turn.map_err(|_| ProposeError::NotController)?;
     if let Err(rejected) = check_departure(&raft.view().state, &raft.voter_set(), &command) {
         return Ok(vec![Err(rejected)]);
     }
-    timed_propose(shared, raft, &[command]).await
+    // The entry can commit long after the requester has given up, so the lock is held until the outcome is known.
+    timed_propose(shared, raft, &[command], Duration::MAX).await
 }
 
-async fn timed_propose(shared: &Shared, raft: &RaftGroup, commands: &[Command]) -> ProposeResult {
+async fn timed_propose(
+    shared: &Shared,
+    raft: &RaftGroup,
+    commands: &[Command],
+    timeout: Duration,
+) -> ProposeResult {
     let start = shared.now();
-    let written = tokio::time::timeout(CONTROLLER_TIMEOUT, raft.propose(commands)).await;
+    let written = tokio::time::timeout(timeout, raft.propose(commands)).await;
     let outcome = written.unwrap_or(Err(ProposeError::OutcomeUnknown));
     shared.counters.proposals.observe(shared.now().since(start));
     shared.counters.proposals_failed.fetch_add(u64::from(outcome.is_err()), Ordering::Relaxed);

@@ -125,6 +125,33 @@ async fn an_unreachable_controller_does_not_declare_the_other_nodes_dead() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unreachable_node_hands_over_although_it_got_no_responses_right_after_its_election() {
+    let (cluster, blocked, other) = with_blocked_node(false).await;
+    let others = Vec::from_iter((1..=3).filter(|number| *number != blocked));
+    let links = |from: &[u32]| {
+        let links = from.iter().flat_map(|from| others.iter().map(move |to| (from, to)));
+        Vec::from_iter(links.map(|(from, to)| (format!("out-{from}"), format!("node-{to}"))))
+    };
+    links(&[blocked]).iter().for_each(|(from, to)| cluster.net().delay(from, to, Duration::from_millis(5)));
+    // Only the blocked node can win the election.
+    links(&others).iter().for_each(|(from, to)| cluster.net().block(from, to));
+    let is_leader = || cluster.node(blocked).protocol().control_plane().state == "leader";
+    let elected = async {
+        while !is_leader() {
+            pass_millis(1).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), elected).await.expect("elected");
+    links(&[blocked]).iter().for_each(|(from, to)| cluster.net().block(from, to));
+    pass_millis(500).await;
+    links(&[blocked]).iter().for_each(|(from, to)| cluster.net().unblock(from, to));
+    pass_millis(500).await;
+    links(&others).iter().for_each(|(from, to)| cluster.net().unblock(from, to));
+    pass_millis(10_000).await;
+    assert!(!is_leader() && cluster.node(other).protocol().has_controller());
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_node_to_reach_a_controller_again_is_not_declared_dead() {
     let (cluster, blocked, other) = with_blocked_node(true).await;
     let before = leaders(&cluster, other);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clusterkit::core::control::{Applied, Rejected};
 use clusterkit::testing::Cluster;
-use clusterkit::{Builder, DataDirError, HealthReason, NodeStatus, PartitionId, StartError};
+use clusterkit::{Builder, DataDirError, HealthReason, NodeStatus, PartitionId, RaftRole, StartError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::departure::controller_and_another;
-use crate::harness::{agree, healthy, id, status};
+use crate::harness::{agree, healthy, healthy_with, id, status};
 
 /// Upper limit for every wait, so that a hanging node is noticed.
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -116,6 +116,26 @@ async fn a_removal_at_a_slow_node_waits_for_the_last_requests_of_the_drained_nod
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_drain_that_has_timed_out_counts_in_the_check_of_the_next_drain() {
+    let (mut cluster, disks) = two_voters().await;
+    cluster.launch([3], |builder| builder.role(RaftRole::Learner)).await;
+    cluster.until(1, "healthy", healthy_with(3)).await;
+    let (controller, _) = controller_and_another(&cluster);
+    let (admin, slow) = (cluster.node(controller).admin(), &disks[controller as usize - 1]);
+    admin.set_min_in_sync(Some(2)).await.unwrap();
+    slow.send_replace(Duration::from_secs(10));
+    let others = Vec::from_iter((1..=3).filter(|number| *number != controller).map(id));
+    for node in &others {
+        admin.drain(node).await.unwrap_err();
+    }
+    slow.send_replace(Duration::ZERO);
+    sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
+    let topology = cluster.node(controller).topology();
+    let stays = |node| topology.node(node).is_some_and(|node| node.status() == NodeStatus::Alive);
+    assert_eq!(Vec::from_iter(others.iter().map(stays)), [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cluster_forms_even_if_a_vote_takes_almost_an_election_timeout() {
     let mut cluster = Cluster::new();
     let (_slow, sync_time) = watch::channel(Duration::from_millis(140));
@@ -139,13 +159,7 @@ async fn a_cluster_is_unhealthy_while_its_disks_hang() {
 
 #[tokio::test(start_paused = true)]
 async fn a_controller_is_unhealthy_while_the_majority_needs_its_hanging_disk() {
-    let (mut cluster, disks) = (Cluster::new(), [Duration::ZERO; 2].map(watch::Sender::new));
-    for (number, disk) in (1..).zip(&disks) {
-        cluster.launch([number], |builder| builder.expect(2).partitions(2).sync_time(disk.subscribe())).await;
-    }
-    for number in 1..=2 {
-        cluster.ready(number).await.unwrap();
-    }
+    let (cluster, disks) = two_voters().await;
     let number =
         (1..=2).find(|number| cluster.node(*number).protocol().control_plane().state == "leader").unwrap();
     let (controller, disk) = (cluster.node(number), &disks[number as usize - 1]);
@@ -155,6 +169,18 @@ async fn a_controller_is_unhealthy_while_the_majority_needs_its_hanging_disk() {
     assert!(is_reported());
     disk.send_replace(Duration::ZERO);
     until(|| !is_reported()).await;
+}
+
+/// Starts a cluster whose majority needs both disks, and returns it with the sync time of each.
+async fn two_voters() -> (Cluster, [watch::Sender<Duration>; 2]) {
+    let (mut cluster, disks) = (Cluster::new(), [Duration::ZERO; 2].map(watch::Sender::new));
+    for (number, disk) in (1..).zip(&disks) {
+        cluster.launch([number], |builder| builder.expect(2).partitions(2).sync_time(disk.subscribe())).await;
+    }
+    for number in 1..=2 {
+        cluster.ready(number).await.expect("the node starts");
+    }
+    (cluster, disks)
 }
 
 /// Starts a cluster, and returns it with the setting for the time of its syncs.

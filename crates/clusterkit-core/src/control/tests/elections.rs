@@ -273,6 +273,17 @@ fn f5_the_statuses_of_an_unclean_election_are_checked_when_it_is_applied() {
 }
 
 #[test]
+fn a_controller_that_has_not_registered_yet_does_not_revive_its_earlier_run() {
+    let mut world = World::formed(1, 1, 1);
+    world.report(1, Liveness::Dead);
+    for (boot, is_revived) in [(BootId(1), true), (BootId(2), false)] {
+        let mut controller =
+            Controller::new(ControllerConfig::default(), node(1), boot, world.state.clone(), Instant::ORIGIN);
+        assert_eq!(!proposed(&mut controller).is_empty(), is_revived);
+    }
+}
+
+#[test]
 fn f6_a_stalled_leader_is_replaced_if_another_node_can_lead() {
     let mut world = World::formed(3, 1, 3);
     let (leader, epoch) = (world.record(0).leader.clone().unwrap(), world.record(0).epoch);

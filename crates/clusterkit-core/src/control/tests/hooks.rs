@@ -314,7 +314,7 @@ fn a_suspect_candidate_is_elected_only_if_no_other_one_has_answered() {
 }
 
 pub(super) fn controller(world: &World) -> Controller {
-    Controller::new(ControllerConfig::default(), node(1), world.state.clone(), Instant::ORIGIN)
+    world.controller(ControllerConfig::default(), Instant::ORIGIN)
 }
 
 pub(super) fn actions(controller: &mut Controller) -> Vec<Action> {
@@ -527,7 +527,7 @@ fn declares_dead(command: &Command, node: &NodeId) -> bool {
 fn controller_with_timeout(world: &World, seconds: u64) -> Controller {
     let mut config = ControllerConfig::default();
     config.detector.dead_after = Duration::from_secs(seconds);
-    Controller::new(config, node(1), world.state.clone(), Instant::ORIGIN)
+    world.controller(config, Instant::ORIGIN)
 }
 
 fn commit_proposals(world: &mut World, controller: &mut Controller, now: Instant) {

@@ -87,7 +87,7 @@ fn balancing_waits_for_the_exchange_of_a_manual_move() {
     let mut world = World::formed(2, 4, 1);
     let rebalance_delay = Duration::from_millis(10);
     let config = ControllerConfig { rebalance_delay, ..ControllerConfig::default() };
-    let mut controller = Controller::new(config, node(1), world.state.clone(), Instant::ORIGIN);
+    let mut controller = world.controller(config, Instant::ORIGIN);
     let target = (1..=2).map(node).find(|node| !world.record(0).holds(node)).unwrap();
     let commands = manual_move(&world.state.topology, PartitionId(0), &target, &[]).unwrap();
     let now = Instant::ORIGIN + rebalance_delay;
@@ -106,7 +106,7 @@ fn a_node_without_data_does_not_delay_balancing() {
     world.join(3);
     let rebalance_delay = Duration::from_millis(10);
     let config = ControllerConfig { rebalance_delay, ..ControllerConfig::default() };
-    let mut controller = Controller::new(config, node(1), world.state.clone(), Instant::ORIGIN);
+    let mut controller = world.controller(config, Instant::ORIGIN);
     let registration = Registration { holds_data: false, ..registration(4, 4) };
     world.apply(&Command::RegisterNode { registration, replace: false }).unwrap();
     controller.handle_state(Instant::ORIGIN + rebalance_delay / 2, world.state.clone());

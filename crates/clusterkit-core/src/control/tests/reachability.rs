@@ -79,8 +79,7 @@ impl Scene {
     /// Elects node 1 again.
     fn begin_term(&mut self) -> &mut Self {
         let has_handed_over = self.controller.has_handed_over();
-        self.controller =
-            Controller::new(ControllerConfig::default(), node(1), self.world.state.clone(), self.now());
+        self.controller = self.world.controller(ControllerConfig::default(), self.now());
         if has_handed_over {
             self.controller.assume_handed_over();
         }

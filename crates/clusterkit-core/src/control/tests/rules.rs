@@ -452,6 +452,26 @@ fn m5_the_source_is_removed_only_if_enough_replicas_remain_in_sync() {
     assert!(!world.record(0).holds(&a));
 }
 
+#[test]
+fn m5_a_tainted_member_does_not_replace_a_complete_one() {
+    let mut world = World::formed(3, 1, 3).with_min_in_sync(3);
+    let followers = Vec::from_iter(world.record(0).followers().cloned());
+    let wiped = followers[0].as_str()[1..].parse().unwrap();
+    world.report(wiped, Liveness::Dead);
+    world.register(wiped, 99).unwrap();
+    world.report(wiped, Liveness::Alive);
+    world.apply(&Command::SetMinInSync { min_in_sync: Some(2) }).unwrap();
+    world.apply(&Command::SetReplicationFactor { replication_factor: 2 }).unwrap();
+    let drop = |node: &NodeId| Command::DropReplica {
+        partition: P,
+        version: world.record(0).version,
+        node: node.clone(),
+    };
+    let (tainted, complete) = (drop(&followers[0]), drop(&followers[1]));
+    assert_eq!(world.apply(&complete), Err(Rejected::BelowMinInSync { partition: P, min_in_sync: 2 }));
+    assert_eq!(world.apply(&tainted), Ok(Applied::Changed));
+}
+
 /// The minimum depends on the replication factor, not on the current number of replicas.
 #[test]
 fn m5_dropping_copies_that_are_wanted_does_not_lower_the_minimum() {
