@@ -54,7 +54,7 @@ pub(crate) enum Input {
     Copied { partition: PartitionId, reply: oneshot::Sender<Option<CatchUpProgress>> },
     /// Messages from another node, in order.
     Messages { from: NodeId, messages: Vec<Message> },
-    /// Asks for the log position of a replica. The reply waits for the end of a salvage (rule D4).
+    /// Asks for the log position of a replica. The reply waits for the end of an installation or a salvage (rules T4, D4).
     Position { partition: PartitionId, reply: oneshot::Sender<Option<Position>> },
     /// A write of a client.
     Propose { partition: PartitionId, write: Write, reply: WriteReply },
@@ -888,9 +888,9 @@ impl Engine {
             reply.is_closed() || record.is_some_and(|record| record.version >= *version)
         });
         finished.for_each(|(_, _, reply)| reply.send(()).unwrap_or_default());
-        let finished = self
-            .awaiting_position
-            .extract_if(.., |(partition, reply)| reply.is_closed() || !replicas.is_salvaging(*partition));
+        let finished = self.awaiting_position.extract_if(.., |(partition, reply)| {
+            reply.is_closed() || !replicas.withholds_position(*partition)
+        });
         finished.for_each(|(partition, reply)| reply.send(replicas.position(partition)).unwrap_or_default());
     }
 }

@@ -153,7 +153,7 @@ pub enum RoleStatus {
         active: bool,
         /// True if the leader may serve linearizable reads by its lease, without asking other nodes.
         leased: bool,
-        /// True if the leader accepts writes.
+        /// True unless the leader is handing over, resigning, or pausing between two such attempts.
         writable: bool,
     },
 }
@@ -358,8 +358,8 @@ impl Replicas {
             == Some(true)
     }
 
-    /// Returns the header for a snapshot that is sent to `to`, or `None` if the follower doesn't need one
-    /// any more. `state_end` is the offset up to which records are applied to the state that is sent. The
+    /// Returns the header for a snapshot that is sent to `to`, or `None` if this node doesn't lead or `to` isn't
+    /// a follower. `state_end` is the offset up to which records are applied to the state that is sent. The
     /// caller has to pass it, because the state may be newer than the last `handle_applied`.
     ///
     /// # Panics
@@ -604,11 +604,13 @@ impl Replicas {
         self.replicas.get(&partition).map(Replica::position)
     }
 
-    /// Returns true while a replica takes over the state of its predecessor (rule D4). Don't report its position
-    /// meanwhile, or the replica could be elected without this state.
+    /// Returns true while a replica installs a snapshot (rule T4), or takes over the state of its predecessor (rule D4).
+    /// Don't report its position meanwhile, or an election would treat the replica as empty.
     #[must_use]
-    pub fn is_salvaging(&self, partition: PartitionId) -> bool {
-        self.replicas.get(&partition).is_some_and(|replica| replica.predecessor.is_some())
+    pub fn withholds_position(&self, partition: PartitionId) -> bool {
+        self.replicas.get(&partition).is_some_and(|replica| {
+            replica.predecessor.is_some() || replica.installing.is_some() && !replica.damaged
+        })
     }
 
     /// Returns the status of a replica.

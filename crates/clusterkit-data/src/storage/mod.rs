@@ -45,8 +45,9 @@
 //! - Changes that have no room on the disk wait, in order, and are not reported as durable or applied until
 //!   they are. The engine sees earlier from [`DiskGauge`] that space is short, and refuses commands that add
 //!   data.
-//! - Damage takes only the affected replicas out of service, with one [`StorageEvent::Damaged`] each. Their
-//!   states are deleted, so that they are still known as damaged after a restart.
+//! - Damage takes only the affected replicas out of service, with one [`StorageEvent::Damaged`] each. A damaged
+//!   state is deleted, so that its replica is still known as damaged after a restart. After damage to the log, the state
+//!   stays (rule D4).
 
 mod codec;
 mod disk_space;

@@ -223,7 +223,7 @@ impl World {
     /// A node reports its log position, once it knows that the epoch has ended.
     pub(super) fn report_position(&mut self, node: usize, term: u64, partition: PartitionId, epoch: Epoch) {
         let Some(replicas) = self.nodes[node].replicas(partition) else { return };
-        if replicas.is_salvaging(partition) {
+        if replicas.withholds_position(partition) {
             return;
         }
         let known = replicas.topology().partition(partition).map(|record| record.epoch);

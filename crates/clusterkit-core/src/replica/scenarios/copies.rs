@@ -60,6 +60,34 @@ fn a_stalled_leader_waits_for_each_copy_separately() {
     assert_eq!(grace_secs(&mut lab), 0);
 }
 
+/// Returns a cluster in which c has received a snapshot, which isn't durable yet.
+fn installing() -> TestCluster {
+    let mut lab = TestCluster::without_c();
+    write_more_than_memory_keeps(&mut lab);
+    lab.restart("c");
+    lab.compact("a");
+    lab.hold_disk("c");
+    lab.join("c");
+    lab.pass(1_500);
+    lab
+}
+
+#[test]
+fn a_replica_withholds_its_position_while_it_installs_a_snapshot() {
+    let mut lab = installing();
+    assert!(lab.withholds_position("c"), "an election would take its log for empty");
+    lab.release_disk("c");
+    assert!(!lab.withholds_position("c"));
+    assert_eq!(lab.replicas("c").position(P0).unwrap().log_end, 7);
+}
+
+#[test]
+fn a_replica_reports_its_position_after_a_failed_installation() {
+    let mut lab = installing();
+    lab.damage("c");
+    assert!(!lab.withholds_position("c"));
+}
+
 #[test]
 fn a_new_epoch_ends_a_transfer_on_both_nodes() {
     let mut lab = copying();

@@ -271,8 +271,8 @@ impl TestCluster {
         installs
     }
 
-    pub(super) fn is_salvaging(&self, name: &str) -> bool {
-        self.nodes[&node(name)].replicas.is_salvaging(P0)
+    pub(super) fn withholds_position(&self, name: &str) -> bool {
+        self.nodes[&node(name)].replicas.withholds_position(P0)
     }
 
     pub(super) fn resign(&mut self, name: &str) {

@@ -24,19 +24,19 @@ fn a_replaced_replica_is_kept_until_its_copy_is_durable() {
     lab.hold_disk("a");
     assert!(lab.finish_salvage("a", 1));
     lab.pass(600_000);
-    assert_eq!((lab.is_salvaging("a"), lab.removed("a")), (true, 0));
+    assert_eq!((lab.withholds_position("a"), lab.removed("a")), (true, 0));
     lab.release_disk("a");
     lab.settle();
-    assert_eq!((lab.is_salvaging("a"), lab.removed("a"), lab.status("a").applied), (false, 1, 1));
+    assert_eq!((lab.withholds_position("a"), lab.removed("a"), lab.status("a").applied), (false, 1, 1));
 }
 
 #[test]
 fn a_salvage_runs_only_while_no_replica_can_lead() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
     replace(&mut lab);
-    assert!(!lab.is_salvaging("a"));
+    assert!(!lab.withholds_position("a"));
     lab.record(|record| record.tainted.extend([node("b")]));
-    assert!(lab.is_salvaging("a"));
+    assert!(lab.withholds_position("a"));
     lab.record(|record| {
         record.tainted.remove(&node("b"));
         (record.leader, record.epoch) = (Some(node("b")), record.epoch.next());
@@ -62,5 +62,5 @@ fn a_state_outlives_a_successor_that_is_damaged_during_the_installation() {
     assert!(lab.finish_salvage("a", 1));
     replace(&mut lab);
     assert!(!lab.finish_salvage("a", 0), "the second replica is empty");
-    assert_eq!((lab.is_salvaging("a"), lab.removed("a")), (true, 1));
+    assert_eq!((lab.withholds_position("a"), lab.removed("a")), (true, 1));
 }
