@@ -19,11 +19,11 @@ function change(key: string): string {
 }
 
 /** Starts a watch at a node where a new stream hangs within a command. A resumed stream has the whole command. */
-async function watchFakeNode(t: TestContext) {
-  const streams: { position: string; response: ServerResponse }[] = [];
+async function watchFakeNode(t: TestContext, prefix = Buffer.from("")) {
+  const streams: { target: string | undefined; position: string; response: ServerResponse }[] = [];
   const node = createServer(async (request, response) => {
     const position = await text(request);
-    streams.push({ position, response });
+    streams.push({ target: request.url, position, response });
     response.write(`id: 0:1\n\n${change("a")}${position === "" ? "" : "id: 0:2\n"}\n`);
   });
   await once(node.listen(0, "127.0.0.1"), "listening");
@@ -44,7 +44,7 @@ async function watchFakeNode(t: TestContext) {
       }),
     );
   show("alive");
-  const watch = await new Kv(new Scope(cluster)).watch("");
+  const watch = await new Kv(new Scope(cluster)).watch(prefix);
   const nextKey = async () => String(Reflect.get((await watch.next()).value ?? {}, "key"));
   return { cluster, streams, show, watch, nextKey };
 }
@@ -84,4 +84,13 @@ test("a closed watch leaves no listener", { timeout }, async (t) => {
   await Promise.all([once(streams[0]!.response, "close"), watch.close()]);
   await new Promise(setImmediate);
   assert.equal(cluster.routes.listeners.size, 0);
+});
+
+test("a watch keeps its prefix when the caller reuses the buffer", { timeout }, async (t) => {
+  const prefix = Buffer.from("a");
+  const { streams, nextKey } = await watchFakeNode(t, prefix);
+  prefix.write("b");
+  streams[0]!.response.end();
+  await nextKey();
+  assert.equal(streams[1]!.target, streams[0]!.target);
 });

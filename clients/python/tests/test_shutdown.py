@@ -33,9 +33,36 @@ def work_after_the_main_thread() -> None:
     has_started.wait()
 
 
+def output_of(program: str) -> str:
+    return subprocess.check_output([sys.executable, "-c", program], timeout=PATIENCE, text=True)
+
+
 class ShutdownTest(unittest.IsolatedAsyncioTestCase):
     def test_a_worker_runs_handlers_after_the_main_thread_has_returned(self) -> None:
         self.assertEqual(subprocess.check_output([sys.executable, __file__], timeout=PATIENCE, text=True), "handled\n")
+
+    def test_a_client_resolves_host_names_after_the_main_thread_has_returned(self) -> None:
+        program = (
+            "import atexit, clusterkit\n"
+            "def call():\n"
+            "    try: clusterkit.Client('localhost:1', timeout=0.3).get('a')\n"
+            "    except Exception as error: print(type(error).__name__)\n"
+            "atexit.register(call)\n"
+            "call()"
+        )
+        self.assertEqual(output_of(program), "UnavailableError\n" * 2)
+
+    def test_a_client_stays_open_for_exit_handlers(self) -> None:
+        program = (
+            "import asyncio, atexit, clusterkit\n"
+            "from unittest.mock import patch\n"
+            "atexit.register(lambda: print(close.call_count))\n"
+            "close = patch('clusterkit._cluster.Cluster.close_soon').start()\n"
+            "patch('clusterkit._cluster.Cluster.connect').start()\n"
+            "connector = clusterkit._cluster.Connector(clusterkit._settings.Settings('a:1', None, None, None, 1))\n"
+            "asyncio.run(connector.cluster(0))"
+        )
+        self.assertEqual(output_of(program), "0\n")
 
     def test_closing_a_client_while_the_interpreter_exits_does_not_hang(self) -> None:
         program = (

@@ -2,7 +2,7 @@
 
 import asyncio
 import unittest
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import clusterkit as ck
 from clusterkit import limits
@@ -85,3 +85,21 @@ class FailingNodeTest(unittest.IsolatedAsyncioTestCase):
         await self.start_watch()
         outcomes = [call[0] for call in breaker.method_calls if call[0] in ("answered", "failed")]
         self.assertEqual(outcomes, ["answered", "failed", "answered", "answered"])
+
+    async def test_a_stream_that_opens_while_the_watch_is_closed_does_not_stay_open(self) -> None:
+        stream, is_opening, has_response = Mock(status=200), asyncio.Event(), asyncio.Event()
+        stream.read = AsyncMock(return_value=b"id: 0:1\n\n")
+
+        async def open_stream(*_: object) -> Mock:
+            is_opening.set()
+            await has_response.wait()
+            return stream
+
+        with patch.object(self.cluster.http, "open", open_stream):
+            self.streams[0].close()
+            reading = asyncio.create_task(self.watch.next(PATIENCE))
+            await is_opening.wait()
+            has_response.set()
+            await self.watch.close()
+            self.assertIsNone(await reading)
+        stream.close.assert_called()

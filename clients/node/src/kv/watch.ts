@@ -40,7 +40,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
 
   private constructor(scope: Scope, prefix: Buffer) {
     this.#scope = scope.with({ signal: this.#closing.signal });
-    this.#prefix = prefix;
+    this.#prefix = Buffer.from(prefix); // The caller may reuse its buffer.
     this.#callerSignal = scope.settings.signal;
     this.#subscriptions = [this.#callerSignal, scope.cluster.closed].map((signal) =>
       onAbort(signal, () => this.#closing.abort(signal?.reason)),

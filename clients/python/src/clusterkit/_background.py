@@ -7,7 +7,9 @@ import selectors
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, Concatenate, override
 
 from .limits import SIGNAL_CHECK_INTERVAL
 
@@ -17,6 +19,26 @@ _thread: threading.Thread | None = None
 _inherited: list[asyncio.AbstractEventLoop | None] = []  # one for each ancestor process
 
 
+class _Resolver(ThreadPoolExecutor):
+    """Runs the loop's lookups of host names. The standard executor refuses them once the main thread has returned."""
+
+    @override
+    def submit[**P, T](self, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        with suppress(RuntimeError):
+            return super().submit(work, *args, **kwargs)
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def resolve() -> None:
+            try:
+                future.set_result(work(*args, **kwargs))
+            except Exception as error:
+                future.set_exception(error)
+
+        threading.Thread(target=resolve, name="clusterkit-resolver", daemon=True).start()
+        return future
+
+
 def background_loop() -> asyncio.AbstractEventLoop:
     global _loop, _thread
     with _lock:
@@ -24,6 +46,7 @@ def background_loop() -> asyncio.AbstractEventLoop:
             # Unlike epoll, poll has no state in the kernel that a child process could change for its parent.
             has_poll = hasattr(selectors, "PollSelector")
             loop = asyncio.SelectorEventLoop(selectors.PollSelector()) if has_poll else asyncio.new_event_loop()
+            loop.set_default_executor(_Resolver())
             _thread = threading.Thread(target=loop.run_forever, name="clusterkit", daemon=True)
             _thread.start()
             _loop = loop

@@ -108,7 +108,8 @@ class Connector:
             raise closed_error()
         if (cluster := self._current()) is None:
             cluster = self._cluster = Cluster(self.settings, self._cluster)
-            weakref.finalize(self, _close_soon, weakref.ref(cluster))
+            # Not at exit, where the program's own `atexit` handlers may still use the client.
+            weakref.finalize(self, _close_soon, weakref.ref(cluster)).atexit = False
         await cluster.connect(until)
         return cluster
 

@@ -161,6 +161,9 @@ class AsyncWatch:
         request = Request("POST", self._target, headers, ",".join(self._positions.values()).encode())
         self._address, self._was_dead, self._has_died = address, address in self._cluster.router.dead, False
         stream = await self._cluster.http.open(address, request)
+        if self._is_closed:
+            stream.close()
+            return
         refusal = refuse_foreign_404(await stream.collect()) if stream.status != 200 else None
         self._cluster.router.breakers[address].answered()
         self._has_answered = True
