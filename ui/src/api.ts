@@ -46,10 +46,12 @@ interface RequestOptions {
   json?: unknown;
   bytes?: string;
   signal?: AbortSignal;
+  /** True if the request changes nothing. Default: true for GET and for dry runs. */
+  isRead?: boolean;
 }
 
 /** Sends a request, and returns a successful response. Throws an `ApiError`. */
-export async function send(path: string, { base = connection.base, method, json, bytes, signal }: RequestOptions = {}): Promise<Response> {
+export async function send(path: string, { base = connection.base, method, json, bytes, signal, isRead }: RequestOptions = {}): Promise<Response> {
   const headers: Record<string, string> = {};
   const token = sessionStorage.getItem(TOKEN_KEY);
   if (token !== null && isPrivate(base)) headers["authorization"] = `Bearer ${token}`;
@@ -57,7 +59,7 @@ export async function send(path: string, { base = connection.base, method, json,
   if (body !== undefined) headers["content-type"] = json === undefined ? "application/octet-stream" : "application/json";
   method ??= body === undefined ? "GET" : "POST";
   signal ??= AbortSignal.timeout(TIMEOUT_MS);
-  const isRead = method === "GET" || path.startsWith("/v1/graph/query") || path.endsWith("?dry_run=true");
+  isRead ??= method === "GET" || path.endsWith("?dry_run=true");
   const advice = isRead ? "" : "; a change may have taken effect, so check before you repeat it";
   // The `ETag` of the topology doesn't change with the in-sync sets, so a cached response could be outdated.
   const response = await fetch(base + path, { method, headers, body, signal, cache: "no-store" }).catch(() => {

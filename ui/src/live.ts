@@ -29,6 +29,8 @@ export const live = {
   nodeActivity: [] as Activity["nodes"],
   /** Time of the last response, by `performance.now()`. */
   updatedAt: 0,
+  /** How often the tab has been hidden or shown. A hidden tab requests nothing. */
+  visibilityChanges: 0,
   /** Why the last update failed. */
   error: null as ApiError | null,
 };
@@ -73,7 +75,12 @@ export function reconnect() {
 
 /** Keeps `live` current, while the tab is visible. Browsers allow only six connections to a node for all tabs. */
 export function start() {
-  document.addEventListener("visibilitychange", () => (document.hidden ? closeStream() : wake()));
+  document.addEventListener("visibilitychange", () => {
+    live.visibilityChanges++;
+    if (document.hidden) closeStream();
+    else wake();
+    publish();
+  });
   setInterval(publish, POLL_MS);
   void followCluster();
   void followActivity();
@@ -203,7 +210,8 @@ async function followActivity() {
     if (!live.cluster || live.error || document.hidden) continue;
     const missing = live.seconds.length ? Math.ceil((Date.now() - fetchedAt) / 1_000) + 1 : SECONDS_MAX;
     const count = Math.max(1, Math.min(missing, SECONDS_MAX));
-    const activity = await request<Activity>(`/v1/activity?seconds=${count}`).catch(() => null);
+    const signal = AbortSignal.timeout(STATUS_TIMEOUT_MS);
+    const activity = await request<Activity>(`/v1/activity?seconds=${count}`, { signal }).catch(() => null);
     if (!activity) continue;
     fetchedAt = Date.now();
     // The clock of another node may be behind.

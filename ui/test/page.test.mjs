@@ -304,6 +304,58 @@ describe("three nodes", () => {
       await shows("responded with status 504; check its log");
     });
 
+    test("Draw repeats a failed graph query", async () => {
+      await tab.route("**/v1/graph/query*", (route) => route.abort());
+      await open("graph?ns=default&start=ann&depth=2");
+      await shows("did not respond");
+      await tab.unroute("**/v1/graph/query*");
+      await button("Draw").click();
+      await shows("Neighbourhood of ann");
+    });
+
+    test("a read of a key that times out in a proxy is not called a change", async () => {
+      await tab.route("**/v1/kv/batch*", (route) => route.fulfill({ status: 504, body: "<html>" }));
+      await open("keys?ns=shop");
+      await button(/^Open cfg/).click();
+      await shows("responded with status 504; check its log");
+    });
+
+    test("a key that was deleted after the listing opens as missing", async () => {
+      await cluster.run("kv put brief x --ns shop");
+      await open("keys?ns=shop");
+      await button(/^Open brief/).waitFor();
+      await cluster.run("kv del brief --ns shop");
+      await button(/^Open brief/).click();
+      await shows("The key no longer exists.");
+    });
+
+    test("the stop check withdraws its verdict when the tab has been hidden", async () => {
+      await open("nodes");
+      await button("Stop check of node-3").click();
+      await shows("yes: node-3");
+      await tab.route("**/stop-check", () => {});
+      await tab.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
+      await tab.evaluate(() => new Promise(requestAnimationFrame));
+      assert.equal(await tab.getByRole("dialog").getByRole("status").textContent(), "");
+    });
+
+    test("the rates are requested again soon if a node doesn't respond", async () => {
+      await tab.evaluate(() => {
+        const timeout = AbortSignal.timeout;
+        AbortSignal.timeout = (ms) => Object.assign(timeout(ms), { ms });
+      });
+      const timeouts = await tab.evaluate(() => {
+        const [{ fetch }, found, { promise, resolve }] = [window, {}, Promise.withResolvers()];
+        window.fetch = (url, options) => {
+          found[new URL(url).pathname] = options.signal.ms;
+          if (found["/v1/status"] && found["/v1/activity"]) resolve(found);
+          return fetch(url, options);
+        };
+        return promise.finally(() => (window.fetch = fetch));
+      });
+      assert.equal(timeouts["/v1/activity"], timeouts["/v1/status"]);
+    });
+
     test("the stop check withdraws its verdict when a request fails", async () => {
       await open("nodes");
       await button("Stop check of node-3").click();

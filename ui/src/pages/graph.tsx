@@ -29,7 +29,8 @@ export function Graph({ parameters }: PageProps) {
   const [ns, start, depth] = [parameters.get("ns") ?? "default", parameters.get("start") ?? "", parameters.get("depth") ?? "2"];
   const walk = { start: [start], depth: Number(depth), direction: "both", limit: NODES_MAX };
   const json = { find: start ? { walk } : { nodes: { limit: STARTS_SHOWN } }, partial: true };
-  const { value: found, error } = useLoad(() => requestData<Results>(`/v1/graph/query${query({ ns })}`, { json }), [ns, start, depth]);
+  const load = () => requestData<Results>(`/v1/graph/query${query({ ns })}`, { json, isRead: true });
+  const { value: found, error, reload } = useLoad(load, [ns, start, depth]);
   const href = (id: string) => link("graph", { ns, start: id, depth });
   const absent = start ? "There is no node with this id." : `The graph is empty. ${command("graph sample", [], { ns })} adds an example.`;
   const nodeTable = found && (
@@ -48,7 +49,7 @@ export function Graph({ parameters }: PageProps) {
   return (
     <>
       <Card title="Find a node">
-        <Search key={`${ns} ${start} ${depth}`} ns={ns} start={start} depth={depth} />
+        <Search key={`${ns} ${start} ${depth}`} ns={ns} start={start} depth={depth} onSearch={reload} />
         <Failure error={error} />
         {found && found.missing_partitions.length > 0 && <p class="warning">Some partitions did not respond, so nodes may be missing.</p>}
         {!start && nodeTable}
@@ -75,11 +76,12 @@ export function Graph({ parameters }: PageProps) {
   );
 }
 
-function Search(given: { ns: string; start: string; depth: string }) {
+function Search({ onSearch, ...given }: { ns: string; start: string; depth: string; onSearch: () => void }) {
   const [[ns, setNs], [start, setStart], [depth, setDepth]] = [useState(given.ns), useState(given.start), useState(given.depth)];
   const line = command("graph walk", [start || "ID"], { depth, direction: "both", ns });
+  const isRepeated = ns === given.ns && start === given.start && depth === given.depth;
   return (
-    <Form label="Draw" command={line} run={() => go("graph", { ns, start, depth })}>
+    <Form label="Draw" command={line} run={() => (isRepeated ? onSearch() : go("graph", { ns, start, depth }))}>
       <Field label="Namespace" value={ns} onInput={setNs} isRequired />
       <Field label="Node id" value={start} onInput={setStart} />
       <Select label="Depth" value={depth} options={["1", "2", "3"]} onChange={setDepth} />

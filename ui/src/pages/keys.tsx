@@ -27,11 +27,12 @@ function keyText({ key, key_base64 }: Entry): string {
 }
 
 /** Carries out one operation. The batch route takes any key; browsers would change `..` in a path. */
-async function operate(ns: string, key: string, operation: object) {
-  type Result = { entry?: Entry | null; error?: { detail: string } | null };
+async function operate(ns: string, key: string, operation: { op: string; [option: string]: unknown }) {
+  type Result = { entry?: Entry & { found: boolean }; error?: { detail: string } | null };
   const named = key.startsWith(BASE64) ? { key_base64: key.slice(BASE64.length) } : { key };
   const json = { operations: [{ ...named, ...operation }] };
-  const [result] = (await requestData<{ results: Result[] }>(`/v1/kv/batch${query({ ns })}`, { json })).results;
+  const options = { json, isRead: operation.op === "get" };
+  const [result] = (await requestData<{ results: Result[] }>(`/v1/kv/batch${query({ ns })}`, options)).results;
   if (result!.error) throw new Error(result!.error.detail);
   return result!;
 }
@@ -126,7 +127,11 @@ function Add({ ns, onChange }: { ns: string; onChange: () => void }) {
 function Value({ ns, listed, onChange }: { ns: string; listed: Entry; onChange: () => void }) {
   const key = keyText(listed);
   const isSmall = listed.value_bytes <= VALUE_BYTES_MAX;
-  const load = async () => (isSmall ? ((await operate(ns, key, { op: "get" })).entry ?? null) : listed);
+  const load = async () => {
+    if (!isSmall) return listed;
+    const { entry } = await operate(ns, key, { op: "get" });
+    return entry?.found ? entry : null;
+  };
   const { value: entry, error, reload } = useLoad(load, [ns, key]);
   const stored = entry?.value_base64 === undefined ? null : fromBase64(entry.value_base64);
   // An edit must not outlive its entry: with a newer version, Save would overwrite a value that was never shown.

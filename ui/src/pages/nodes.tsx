@@ -54,7 +54,8 @@ export function Nodes({ status }: PageProps) {
 
 function StopCheck({ node }: { node: string }) {
   type Check = { safe: boolean; reasons: { message: string }[] };
-  const { value, error } = useLoad(() => request<Check>(`/v1/nodes/${node}/stop-check`), [node, connection.base], true);
+  const inputs = [node, connection.base, live.visibilityChanges];
+  const { value, error } = useLoad(() => request<Check>(`/v1/nodes/${node}/stop-check`), inputs, true);
   // An outdated "yes" could make an operator stop a node that the cluster needs.
   const check = error === null && staleSeconds() === null ? value : undefined;
   return (
