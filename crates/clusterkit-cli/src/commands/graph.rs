@@ -162,8 +162,10 @@ async fn ask(to: &KvRemote, query: &impl Serialize) -> Result {
 
 fn plan(explained: &GraphExplained) -> String {
     let GraphExplained { partitions, indexes, scans } = explained;
-    let mut ways: Vec<_> =
-        indexes.iter().map(|(name, count)| format!("{count} with the index {name}")).collect();
+    let mut ways: Vec<_> = indexes
+        .iter()
+        .map(|(name, count)| format!("{count} with the index {}", table::printable(name)))
+        .collect();
     if *scans > 0 {
         ways.push(format!("{scans} with a full scan"));
     }

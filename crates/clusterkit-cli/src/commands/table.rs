@@ -13,7 +13,7 @@ pub(crate) fn columns<const N: usize>(
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
     let mut table = Table::new();
-    table.set_header(head).add_rows(rows);
+    table.set_header(head).add_rows(rows.into_iter().map(|row| row.map(|cell| printable(&cell))));
     finished(table)
 }
 
@@ -25,13 +25,18 @@ pub(crate) fn row<const N: usize>(cells: [&dyn Display; N]) -> [String; N] {
 /// Formats properties, one name and value per line.
 pub(super) fn properties<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let mut table = Table::new();
-    table.add_rows(rows.into_iter().map(|(name, value)| [name.to_owned(), value]));
+    table.add_rows(rows.into_iter().map(|(name, value)| [printable(name), printable(&value)]));
     finished(table)
 }
 
 /// Returns the line below a page that has a successor.
 pub(super) fn more(next_cursor: Option<&String>) -> String {
     next_cursor.map_or_default(|cursor| format!("\nthere may be more; continue with --cursor {cursor}\n"))
+}
+
+/// Replaces control characters by spaces, so that stored text can't send commands to the terminal.
+pub(super) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 fn finished(mut table: Table) -> String {
@@ -57,6 +62,12 @@ mod tests {
         let rows = [["node-1".to_owned(), "9".to_owned()], ["n".to_owned(), "10".to_owned()]];
         assert_eq!(columns(["NODE", "LEADS"], rows), "NODE    LEADS\nnode-1  9\nn       10\n");
         assert_eq!(columns(["NODE"], Vec::<[String; 1]>::new()), "NODE\n");
+    }
+
+    #[test]
+    fn control_characters_in_cells_do_not_reach_the_terminal() {
+        assert_eq!(columns(["REASON"], [["a\u{1b}[2J\r\nb".to_owned()]]), "REASON\na [2J  b\n");
+        assert_eq!(properties([("a\u{1b}b", "c\u{9b}d".to_owned())]), "a b  c d\n");
     }
 
     #[test]
