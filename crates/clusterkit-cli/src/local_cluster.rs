@@ -43,6 +43,8 @@ pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>)
 /// A cluster of child processes. Dropping it kills all nodes.
 pub(crate) struct LocalCluster {
     pub(crate) plans: Vec<NodePlan>,
+    /// Ids of the nodes that were drained in an earlier run. Their processes are idle until they may rejoin.
+    pub(crate) drained: Vec<String>,
     options: ClusterOptions,
     /// The running nodes, by their index in `plans`.
     nodes: BTreeMap<usize, NodeProcess>,
@@ -71,7 +73,7 @@ impl LocalCluster {
         let plans = plan(&home.path, options.count, first)?;
         options.seeds = plans.iter().map(|plan| plan.node_addr.clone()).collect();
         let urls = watch::Sender::new(plans.iter().map(NodePlan::url).collect());
-        let mut cluster = Self { nodes: BTreeMap::new(), plans, options, urls, home };
+        let mut cluster = Self { nodes: BTreeMap::new(), plans, drained: Vec::new(), options, urls, home };
         for index in 0..cluster.plans.len() {
             cluster.begin(index)?;
         }
@@ -203,10 +205,11 @@ impl LocalCluster {
         self.plans.iter().map(NodePlan::url).collect()
     }
 
-    /// Returns all nodes with their process ids; `None` for nodes that aren't running.
+    /// Returns the nodes, except those in `drained`, with their process ids; `None` for nodes that aren't running.
     pub(crate) fn pids(&self) -> Vec<(&NodePlan, Option<u32>)> {
         let pid = |index| self.nodes.get(&index)?.child.id();
-        self.plans.iter().enumerate().map(|(index, plan)| (plan, pid(index))).collect()
+        let members = self.plans.iter().enumerate().filter(|(_, plan)| !self.drained.contains(&plan.id));
+        members.map(|(index, plan)| (plan, pid(index))).collect()
     }
 
     /// Returns the indexes of the running nodes.

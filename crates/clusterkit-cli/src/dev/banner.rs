@@ -38,6 +38,9 @@ pub(super) fn addresses(home: &ClusterDir, nodes: &[NodeWithPid<'_>], formed: &F
         let (id, url, node_addr) = (&node.id, node.url(), &node.node_addr);
         text += &format!("   {id:<9} {url:<24}  nodes at {node_addr:<16}  pid {pid}\n");
     }
+    for node in formed.topology.nodes.iter().filter(|node| node.status == "left") {
+        text += &format!("   {0:<9} was drained; to add it again: clusterkit node rejoin {0}\n", node.id);
+    }
     text
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use clusterkit_api::cluster::Topology;
 use clusterkit_api::text::counted;
 use clusterkit_client::{Admin, Error};
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
 use self::banner::FormedCluster;
@@ -70,6 +70,11 @@ pub(crate) async fn start(
             _ = signals.next() => Ok(None),
         };
         if let Ok(Some(formed)) = &formed {
+            cluster.drained = plans
+                .iter()
+                .filter(|plan| has_left(&formed.topology, plan))
+                .map(|plan| plan.id.clone())
+                .collect();
             let addresses = print_async(banner::addresses(&cluster.home, &cluster.pids(), formed));
             if signals.unless_received(addresses).await.transpose()?.is_some() {
                 return Ok(Some(cluster));
@@ -110,11 +115,14 @@ async fn wait_until_formed(plans: &[NodePlan], begun: Instant) -> Result<FormedC
     let admins: Vec<_> = plans.iter().map(|plan| Admin::new(&plan.public_addr)).collect::<Result<_, _>>()?;
     let mut joined = None;
     loop {
-        let response = admins[0].topology().await;
-        // The topology may be from an earlier run, so every node must also report that it is ready.
-        let all_alive =
-            response.as_ref().is_ok_and(|topology| plans.iter().all(|plan| is_alive(topology, plan)));
-        if joined.is_none() && all_alive && are_ready(&admins).await {
+        // A node that was drained in an earlier run has no current topology.
+        let responses = join_all(admins.iter().map(Admin::topology)).await;
+        let version =
+            |response: &Result<Topology, _>| response.as_ref().ok().map(|topology| topology.version);
+        let response = responses.into_iter().max_by_key(version).expect("a cluster has a node");
+        if let (Ok(topology), None) = (&response, joined)
+            && have_joined(topology, plans, &admins).await
+        {
             joined = Some(begun.elapsed());
         }
         match (response, joined) {
@@ -132,10 +140,14 @@ fn is_alive(topology: &Topology, plan: &NodePlan) -> bool {
     topology.nodes.iter().any(|node| node.node_addr == plan.node_addr && node.status == "alive")
 }
 
-/// Returns whether `/readyz` of every node reports ready.
-async fn are_ready(admins: &[Admin]) -> bool {
-    for admin in admins {
-        if admin.request(get_request("/readyz")).await.is_err() {
+fn has_left(topology: &Topology, plan: &NodePlan) -> bool {
+    topology.nodes.iter().any(|node| node.id == plan.id && node.status == "left")
+}
+
+/// Returns whether all nodes that weren't drained are alive. The topology may be from an earlier run, so they must also be ready.
+async fn have_joined(topology: &Topology, plans: &[NodePlan], admins: &[Admin]) -> bool {
+    for (plan, admin) in plans.iter().zip(admins).filter(|(plan, _)| !has_left(topology, plan)) {
+        if !is_alive(topology, plan) || admin.request(get_request("/readyz")).await.is_err() {
             return false;
         }
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::harness::{
-    DEADLINE, Running, blocked_after, clusterkit, eventually, is_running, run, signal, with_sighup,
+    Running, blocked_after, clusterkit, eventually, is_running, receive_datagram, run, signal, with_sighup,
 };
 
 const LAST_LINE: &str = "Ctrl-C stops";
@@ -119,6 +119,7 @@ fn an_interrupted_start_leaves_no_files() {
     check(&["dev", "--nodes", "3"], Signal::INT, 0, "");
     check(&["demo", "--scenario", "kill-leader"], Signal::TERM, 130, "error: interrupted\n");
     check(&["demo", "--scenario", "kill-leader"], Signal::HUP, 130, "error: interrupted\n");
+    check(&["demo"], Signal::TERM, 130, "error: interrupted\n");
 }
 
 #[test]
@@ -130,11 +131,9 @@ fn a_closed_terminal_stops_the_nodes_in_order() {
     let (terminal, output) = UnixDatagram::pair().expect("a pair of sockets");
     let mut dev =
         Running::start_with(command, home.path(), "dev", |command| _ = command.stdout(OwnedFd::from(output)));
-    terminal.set_read_timeout(Some(DEADLINE)).expect("set");
-    let (mut text, mut buffer) = (String::new(), [0; 8_192]);
+    let mut text = String::new();
     while !(text.contains(LAST_LINE) && text.ends_with('\n')) {
-        let count = terminal.recv(&mut buffer).expect("the banner");
-        text += &String::from_utf8_lossy(&buffer[..count]);
+        text += &String::from_utf8_lossy(&receive_datagram(&terminal));
     }
     drop(terminal);
     assert_eq!(dev.hang_up().code(), Some(0), "{}", dev.stderr());
@@ -195,6 +194,26 @@ fn a_cluster_with_kept_data_continues_after_a_restart() {
     assert_eq!(cluster_id(&banner), before);
     assert!(banner.text.contains("16 partitions led"), "{}", banner.text);
     run(&["dev", args[0], args[1], "--nodes", "3"]).assert_refused(1, "has the data of 2 nodes, not 3");
+}
+
+#[test]
+fn a_cluster_with_kept_data_continues_without_a_drained_node() {
+    let home = tempfile::tempdir().expect("a directory");
+    let data = home.path().join("kept").display().to_string();
+    let args = ["--data", &data, "--nodes", "2", "--partitions", "2"];
+    let (mut dev, banner) = started(home.path(), &args);
+    let drained = run(&["node", "drain", "node-1", "--url", &banner.url]);
+    assert_eq!(drained.code, Some(0), "{drained:?}");
+    signal(dev.pid(), Signal::TERM);
+    assert_eq!(dev.wait().code(), Some(0));
+
+    let (_again, banner) = started(home.path(), &args);
+    assert!(
+        banner.text.contains("1 node joined") && banner.text.contains("node rejoin node-1"),
+        "{}",
+        banner.text
+    );
+    assert_eq!(run(&["kv", "put", "k", "v", "--url", &banner.url]).code, Some(0));
 }
 
 /// All four processes try the same first port. Some lose the port between choosing and binding it.

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -346,6 +346,14 @@ pub(crate) fn blocked_after(command: Command, dir: &Path, part: &str) -> (Runnin
     assert!(BufReader::new(&reader).lines().any(|line| line.expect("a line").contains(part)));
     fill(writer);
     (process, reader)
+}
+
+/// Receives one datagram. A read with a timeout is interrupted if this process is stopped and continued.
+pub(crate) fn receive_datagram(socket: &UnixDatagram) -> Vec<u8> {
+    let mut buffer = [0; 8_192];
+    socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    let count = rustix::io::retry_on_intr(|| rustix::io::read(socket, &mut buffer)).expect("a datagram");
+    buffer[..count].to_vec()
 }
 
 /// Starts a command whose standard output is a pipe without a reader.

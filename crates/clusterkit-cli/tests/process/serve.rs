@@ -8,7 +8,8 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::harness::{
-    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, free_addr, full_socket, plans, run, signal,
+    NodePlan, Running, clusterkit, eventually, finish, free_addr, full_socket, plans, receive_datagram, run,
+    signal,
 };
 
 fn get(addr: &str, path: &str) -> Option<(u16, String)> {
@@ -169,7 +170,6 @@ fn an_unreachable_node_is_reported_with_its_url() {
 fn start_under_systemd(home: &Path, plan: &NodePlan) -> (Running, UnixDatagram) {
     let path = home.join("notify");
     let systemd = UnixDatagram::bind(&path).expect("a socket");
-    systemd.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     let mut command = Command::new("/bin/sh");
     command
         .args(["-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh", env!("CARGO_BIN_EXE_clusterkit")])
@@ -183,9 +183,8 @@ fn start_under_systemd(home: &Path, plan: &NodePlan) -> (Running, UnixDatagram) 
 fn receive(systemd: &UnixDatagram, messages: &[&str]) {
     let mut missing = messages.to_vec();
     eventually(&messages.join(", "), || {
-        let mut message = [0; 1_024];
-        let length = systemd.recv(&mut message).expect("a message");
-        missing.retain(|wanted| wanted.as_bytes() != message[..length].trim_ascii());
+        let message = receive_datagram(systemd);
+        missing.retain(|wanted| wanted.as_bytes() != message.trim_ascii());
         missing.is_empty().then_some(())
     });
 }

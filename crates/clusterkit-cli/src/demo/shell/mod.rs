@@ -56,7 +56,7 @@ pub(super) async fn run(options: &cli::Demo) -> Result {
     };
     // Scripts may run side by side, and would take the usual port from each other whenever a node is down.
     let first = if io::stdin().is_terminal() { FIRST_PUBLIC } else { ANY_PORT };
-    let Some(mut cluster) = dev::start(None, first, &cluster, &mut signals).await? else { return Ok(()) };
+    let mut cluster = dev::start(None, first, &cluster, &mut signals).await?.ok_or(Failure::Interrupted)?;
     let outcome = tokio::select! {
         outcome = async { Shell::new(&mut cluster, options).await?.run().await } => outcome,
         _ = signals.next() => Err(Failure::Interrupted),
