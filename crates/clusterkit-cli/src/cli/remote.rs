@@ -1,6 +1,8 @@
 //! The options of all commands that send requests to a node.
 
+use std::fmt;
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
@@ -25,6 +27,18 @@ pub(crate) struct Endpoint {
     /// File with the token, or - for standard input; the token can also be in CK_TOKEN
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
+    #[arg(skip)]
+    pub(crate) token: TokenCache,
+}
+
+/// The token of a command, once it has been read. Clones share it, because a pipe can be read only once.
+#[derive(Clone, Default)]
+pub(crate) struct TokenCache(pub(crate) Arc<OnceLock<Option<String>>>);
+
+impl fmt::Debug for TokenCache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenCache(..)")
+    }
 }
 
 /// The node that a command sends its requests to, and the output format.

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{EMPTY, admin, body, context, print, show, status, table};
+use super::{EMPTY, admin, body, context, print, print_only_copy, show, status, table};
 use crate::cli::{self, KvRemote, Remote, RemoteCommand};
 use crate::config::environment::JOIN_TOKEN;
 use crate::config::port_of;
@@ -71,7 +71,8 @@ pub(crate) async fn ca(RemoteCommand { command, to }: RemoteCommand<cli::Ca, Rem
 async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
     if options.founding {
         let token = JoinToken::founding().map_err(Failure::Founding)?;
-        return print(to.output(), &json!({ "token": token.reveal() }), |_| token.reveal().to_owned());
+        let response = json!({ "token": token.reveal() });
+        return print_only_copy("token", to.output(), &response, |_| token.reveal().to_owned());
     }
     let kind = match (options.join, options.single_use) {
         (false, _) => TokenKind::User,
@@ -85,14 +86,14 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
     let created = admin.create_token(&request).await?;
     if let Some(key) = created.access_key.as_ref().filter(|_| options.aws) {
         let variables = format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
-        return print(to.output(), &created, |_| variables);
+        return print_only_copy("token", to.output(), &created, |_| variables);
     }
     let Some(topology) = topology else {
-        return print(to.output(), &created, |created| created.token.clone());
+        return print_only_copy("token", to.output(), &created, |created| created.token.clone());
     };
     let command = join_command(&created.token, &topology);
     let response = json!({ "token": created.token, "info": created.info, "command": command });
-    print(to.output(), &response, |_| command)
+    print_only_copy("token", to.output(), &response, |_| command)
 }
 
 /// Returns the shell command that starts a further node, with the same ports as an existing one.

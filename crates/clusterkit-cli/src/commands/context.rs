@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{print, table};
 use crate::cli::{self, Endpoint, URL_DEFAULT};
-use crate::config::{environment, read_secret, text_of_variable};
+use crate::config::{ConfigError, environment, read_secret, text_of_variable};
 use crate::failure::{Failure, Result};
 use crate::terminal;
 
@@ -56,7 +56,7 @@ pub(crate) fn run(command: cli::Context) -> Result {
         }
         cli::Context::Add { name, url, ca, token_file } => {
             let context = Context { url, ..Context::default() }
-                .with(ca.as_deref(), read_secret(token_file.as_deref(), Some(environment::TOKEN))?)?;
+                .with(ca.as_deref(), read_token(token_file.as_deref(), Some(environment::TOKEN))?)?;
             Admin::with_options(&context.url, &context.options())?;
             Contexts::update(|all| {
                 all.contexts.insert(name.clone(), context);
@@ -94,9 +94,21 @@ pub(crate) fn resolve(endpoint: &Endpoint) -> Result<(String, Options)> {
         }
     };
     let ca = endpoint.ca.clone().or_else(|| text(environment::CA));
-    let token = read_secret(endpoint.token_file.as_deref(), variable(environment::TOKEN))?;
-    let context = saved.with(ca.as_deref().map(Path::new), token)?;
+    let cache = &endpoint.token.0;
+    let token = match cache.get() {
+        Some(token) => token.clone(),
+        None => read_token(endpoint.token_file.as_deref(), variable(environment::TOKEN))?,
+    };
+    let context = saved.with(ca.as_deref().map(Path::new), cache.get_or_init(|| token).clone())?;
     Ok((endpoint.url.as_ref().unwrap_or(&context.url).clone(), context.options()))
+}
+
+/// Like [`read_secret`], but refuses empty standard input: the command must not continue with other credentials.
+fn read_token(file: Option<&Path>, variable: Option<&str>) -> Result<Option<String>> {
+    match read_secret(file, variable)? {
+        None if file.is_some() => Err(ConfigError::NoTokenInInput.into()),
+        token => Ok(token),
+    }
 }
 
 /// Replaces the CA of the context that a command uses, if the context has one. Returns the name of that context.

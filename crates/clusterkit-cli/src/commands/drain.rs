@@ -54,9 +54,9 @@ pub(super) async fn run(options: &Drain, admin: Admin, output: Output) -> Result
         _ = tokio::signal::ctrl_c() => None,
     };
     let Some(ended) = ended else {
-        terminal::print(&format!(
+        terminal::note(&format!(
             "{node} continues to drain; `clusterkit node list` shows its progress, `clusterkit node cancel-drain {node}` cancels the drain"
-        ))?;
+        ));
         return Err(Failure::Negative(EXIT_INTERRUPTED));
     };
     let (has_left, waits_for) = ended?;

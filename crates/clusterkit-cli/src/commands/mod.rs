@@ -59,6 +59,17 @@ fn print<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> St
     Ok(terminal::print(&render(output, response, text))?)
 }
 
+/// Like [`print`], for the only copy of a token or a job. A closed pipe is a failure, too.
+fn print_only_copy<T: Serialize>(
+    what: &'static str,
+    output: Output,
+    response: &T,
+    text: impl FnOnce(&T) -> String,
+) -> Result {
+    terminal::print_to_reader(&render(output, response, text))
+        .map_err(|error| Failure::OutputLost(what, error))
+}
+
 fn render<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> String) -> String {
     match output {
         Output::Json => serde_json::to_string_pretty(response).expect("text and numbers make JSON"),

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::partition::direction;
 use super::table::{self, row};
 use super::{admin, get_request, poll_until, render};
-use crate::cli::{self, ReadMode, WaitFor};
+use crate::cli::{self, Output, ReadMode, WaitFor};
 use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
 use crate::terminal;
 
@@ -101,7 +101,11 @@ async fn watch(options: &cli::Status, admin: &Admin) -> Result {
         match status {
             Ok(status) => terminal::print_to_reader(&formatted(options, &status))?,
             Err(error) if is_unreachable(&error) || is_starting(&error) => {
-                terminal::print_to_reader(&Failure::from(error).to_string())?;
+                let outage = Failure::from(error).to_string();
+                match options.remote.output() {
+                    Output::Json => terminal::note(&outage),
+                    Output::Table => terminal::print_to_reader(&outage)?,
+                }
             }
             Err(error) => return Err(error.into()),
         }

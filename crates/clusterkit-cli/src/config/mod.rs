@@ -81,7 +81,10 @@ pub(crate) fn resolve(
 ) -> Result<Config, ConfigError> {
     let named = || lookup(environment::CONFIG).filter(|name| !name.is_empty()).map(PathBuf::from);
     let file = file.map(Path::to_owned).or_else(named);
-    let from_file = file.as_deref().map(file::read).transpose()?.unwrap_or_default();
+    let mut from_file = file.as_deref().map(file::read).transpose()?.unwrap_or_default();
+    if lookup(environment::JOIN_TOKEN).is_some_and(|token| !token.trim().is_empty()) {
+        from_file.join_token_file = None;
+    }
     let (from_environment, variables) = environment::read(lookup)?;
     let sources = Sources { file, variables, options: options != Layer::default() };
     Config::of(options.over(from_environment).over(from_file), sources)
@@ -229,6 +232,11 @@ pub(crate) enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read {}: {source}; check the path and the file", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
+    /// `--token-file -` was given, but standard input is empty or has been read as data.
+    #[error(
+        "standard input has no token; check the command that supplies it, and pass data as an argument or file"
+    )]
+    NoTokenInInput,
     /// A variable has an invalid value.
     #[error("{name}={text}: {reason}; correct or unset the variable")]
     Variable { name: String, text: String, reason: String },

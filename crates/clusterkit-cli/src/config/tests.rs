@@ -65,6 +65,18 @@ fn the_number_of_shards_must_be_a_small_power_of_two() {
 }
 
 #[test]
+fn a_join_token_in_the_environment_overrides_the_token_file_of_the_configuration_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("node.toml");
+    fs::write(&file, "join_token_file = 'old.token'\n").expect("written");
+    let reads_file = |token: &str| {
+        let lookup = |name: &str| (name == "CK_JOIN_TOKEN").then(|| token.to_owned());
+        resolve(options("a"), Some(&file), lookup).expect("valid").settings.join_token_file.is_some()
+    };
+    assert_eq!(["ckj_new", "", "\n"].map(reads_file), [false, true, true]);
+}
+
+#[test]
 fn options_override_the_environment_which_overrides_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("node.toml");

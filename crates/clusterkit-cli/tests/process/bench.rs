@@ -1,12 +1,13 @@
 //! `clusterkit bench`: measurements with a temporary cluster or with a running one.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::harness::{Finished, Running, clusterkit, eventually, finish_within, run, with_sighup};
 use crate::http::single;
-use crate::secure::SecureCluster;
+use crate::secure::{Credential, SecureCluster};
 
 /// Time limit for starting a cluster on a busy machine and running a short load.
 const PATIENCE: Duration = Duration::from_secs(240);
@@ -111,10 +112,15 @@ fn a_benchmark_fails_when_it_loses_its_permission_to_write() {
 }
 
 #[test]
-fn all_benchmarks_run_in_one_command() {
-    let args =
-        ["bench", "all", "--json", "--nodes", "1", "--partitions", "4", "--clients", "2", "--seconds", "1"];
-    let rows = rows(&finish_within(PATIENCE, clusterkit(&args)));
+fn all_benchmarks_run_in_one_command_that_reads_its_token_once() {
+    let cluster = SecureCluster::start(1);
+    let Credential::Token(founding) = cluster.founder() else { unreachable!("the founder has a token") };
+    let (token, mut writer) = std::io::pipe().expect("a pipe");
+    writer.write_all(founding.as_bytes()).expect("written");
+    drop(writer);
+    let mut command = clusterkit(&["bench", "all", "--json", "--clients", "2", "--seconds", "1"]);
+    command.args(["--url", &cluster.plans[0].http, "--token-file", "/dev/stdin"]).stdin(token);
+    let rows = rows(&finish_within(PATIENCE, command));
     let ops: Vec<_> = ops(&rows).into_iter().map(|(op, ..)| op).collect();
     let expect = "write read enqueue lease ack enqueue lease ack create_node create_edge read_node walk";
     assert_eq!(ops.join(" "), expect);

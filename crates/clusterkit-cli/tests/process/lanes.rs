@@ -211,6 +211,11 @@ fn a_moved_queue_is_led_by_the_chosen_node() {
         });
     }
     assert_eq!(fine(addr, "POST", "/v1/queues/mail/lease", &Value::Null)["jobs"][0]["payload"], 7);
+    fine(addr, "PUT", "/v1/queues/wide", &json!({ "lanes": 2 }));
+    let moved = plans[0].ask(&["queue", "move", "wide", "--to", "node-1", "--json"]).json();
+    let moved =
+        Vec::from_iter(moved["items"].as_array().expect("a list").iter().map(|lane| &lane["partition"]));
+    assert_eq!(json!(moved), fine(addr, "GET", "/v1/queues/wide", &Value::Null)["partitions"]);
     let nowhere = plans[0].ask(&["partition", "move", "0", "--to", "node-9"]);
     nowhere.assert_refused(1, "node-9");
     let mistyped = plans[0].ask(&["partition", "move", "0", "--to", "node-1", "--keep", "1,99"]);

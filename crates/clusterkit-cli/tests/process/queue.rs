@@ -859,4 +859,9 @@ fn commands_print_payloads_unchanged() {
             assert!(printed.stdout.contains(expected), "{printed:?}");
         }
     }
+    for (payload, field) in [(large_number, large_number), ("hello", r#""payload_base64": "aGVsbG8=""#)] {
+        assert_eq!(plan.ask(&["queue", "enqueue", "q", payload]).code, Some(0));
+        let popped = plan.ask(&["queue", "pop", "q", "--json"]);
+        assert!(popped.stdout.contains(field) && popped.json().is_object(), "{popped:?}");
+    }
 }

@@ -336,6 +336,17 @@ fn listings_read_their_token_only_once() {
     }
 }
 
+/// The producer of the token may have failed. The command must not continue with other credentials, or with none.
+#[test]
+fn an_empty_token_on_standard_input_is_refused() {
+    let home = tempfile::tempdir().expect("a directory");
+    for line in ["context add prod", "kv del k"] {
+        let mut command = clusterkit(&Vec::from_iter(line.split(' ')));
+        command.args(["--url", "127.0.0.1:1", "--token-file", "-"]).env("XDG_CONFIG_HOME", home.path());
+        finish(command).assert_refused(2, "standard input has no token");
+    }
+}
+
 #[test]
 fn unread_responses_use_up_only_the_share_of_their_client() {
     let home = tempfile::tempdir().expect("a directory");

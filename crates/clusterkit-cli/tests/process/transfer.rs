@@ -452,6 +452,24 @@ fn a_deletion_with_a_lost_response_warns_that_it_may_continue() {
 }
 
 #[test]
+fn a_watched_status_in_json_reports_an_outage_on_standard_error() {
+    let responses = vec![
+        (503, json!({"code": "no_controller", "detail": "an outage"})),
+        (403, json!({"code": "forbidden"})),
+    ];
+    let watched = run_at_scripted_node("status --watch --json", responses);
+    assert!(watched.stdout.is_empty() && watched.stderr.contains("an outage"), "{watched:?}");
+}
+
+#[test]
+fn a_token_that_nobody_receives_is_a_failure() {
+    let (_, writer) = io::pipe().expect("a pipe");
+    let ended = clusterkit(&["token", "create", "--founding"]).stdout(writer).output().expect("started");
+    assert_eq!(ended.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("cannot write the token"), "{ended:?}");
+}
+
+#[test]
 fn a_stop_check_keeps_waiting_after_a_failed_request() {
     let check = |safe| (200, json!(StopCheck { safe, ..StopCheck::default() }));
     let starting = (503, json!({"code": "node_starting", "retryable": true}));

@@ -14,18 +14,22 @@ use clusterkit_api::queue::json::{
     QueueNewJob, QueueRate, QueueRemoved, QueueReplayed, QueueSettings, QueueSuccess, Queues,
 };
 use clusterkit_api::queue::limits::JOB_BYTES_MAX;
-use clusterkit_api::text::{Query, counted, to_base64};
+use clusterkit_api::text::{Query, counted, json_or_base64, to_base64};
+use serde::Serialize;
+use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::kv::{readable, shown, write_value};
 use super::partition::move_text;
 use super::table::{self, or_dash, row};
-use super::{EMPTY, Target, argument_or_input, body, print, show};
+use super::{EMPTY, Target, argument_or_input, body, print, print_only_copy, show};
 use crate::cli::{
-    self, ConfirmedQueue, DeadJobs, Dlq, Enqueue, HeldJob, KvRemote, Lease, Peek, QueueOnly, RemoteCommand,
+    self, ConfirmedQueue, DeadJobs, Dlq, Enqueue, HeldJob, KvRemote, Lease, Output, Peek, QueueOnly,
+    RemoteCommand,
 };
 use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result};
+use crate::terminal;
 
 /// Maximum time that a single request waits for jobs. Must be less than the timeout of a request.
 const WAIT_AT_ONCE: Duration = Duration::from_secs(5);
@@ -158,12 +162,15 @@ async fn move_queue(queue: &QueueName, node: &str, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let known: Queue = target.request(Method::GET, &path(queue, ""), EMPTY).await?;
     let place = PartitionMove { to: node.to_owned(), keep: known.partitions.clone() };
+    let (output, mut items) = (to.remote.output(), Vec::new());
     for partition in known.partitions {
-        let partition = partition.to_string();
-        let changed = target.admin.move_partition(&partition, &place).await?;
-        print(to.remote.output(), &changed, |changed| move_text(changed, &partition, node))?;
+        let changed = target.admin.move_partition(&partition.to_string(), &place).await?;
+        match output {
+            Output::Json => items.push(json!({ "partition": partition, "changed": changed.changed })),
+            Output::Table => terminal::print(&move_text(&changed, &partition.to_string(), node))?,
+        }
     }
-    Ok(())
+    if output == Output::Json { print(output, &json!({ "items": items }), |_| String::new()) } else { Ok(()) }
 }
 
 async fn enqueue(options: Enqueue, to: &KvRemote) -> Result {
@@ -195,7 +202,7 @@ async fn enqueue(options: Enqueue, to: &KvRemote) -> Result {
 fn display(payload: Option<&RawValue>, encoded: Option<&str>) -> String {
     match encoded {
         Some(encoded) => shown(encoded),
-        None => payload.map_or("null", RawValue::get).replace(char::is_control, " "),
+        None => table::printable(payload.map_or("null", RawValue::get)),
     }
 }
 
@@ -235,6 +242,14 @@ async fn lease(Lease { queue, jobs, wait, visibility }: Lease, to: &KvRemote) ->
     if leased.jobs.is_empty() { Err(Failure::Negative(EXIT_FAILED)) } else { Ok(()) }
 }
 
+/// The output of `pop` in JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Popped {
+    Payload(Box<RawValue>),
+    PayloadBase64(String),
+}
+
 async fn pop(queue: &QueueName, wait: Option<Span>, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let payload = until_ready(wait, queue, "/pop", async |path| {
@@ -243,6 +258,13 @@ async fn pop(queue: &QueueName, wait: Option<Span>, to: &KvRemote) -> Result {
         Ok((response.status() != StatusCode::NO_CONTENT).then(|| response.into_body()))
     });
     let payload = payload.await?.ok_or(Failure::Negative(EXIT_FAILED))?;
+    if to.remote.output() == Output::Json {
+        let job = match json_or_base64(&payload) {
+            (Some(json), _) => Popped::Payload(json),
+            (None, _) => Popped::PayloadBase64(to_base64(&payload)),
+        };
+        return print_only_copy("job", Output::Json, &job, |_| String::new());
+    }
     // The job is gone, so a closed pipe is a failure, too.
     write_value(&payload).map_err(|error| Failure::OutputLost("job", error))
 }
