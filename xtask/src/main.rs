@@ -115,6 +115,9 @@ const UNTIMED_UNIT_TESTS: [&str; 8] = [
 /// The integration test that starts clusters of server processes.
 const PROCESS_TESTS: &str = "process";
 
+/// Modules of the process tests that mostly wait for timers, and can therefore run beside other tests.
+const WAITING_PROCESS_TESTS: [&str; 2] = ["inodes::", "transfer::"];
+
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =
     ["planted_mistakes_are_detected", "strategies_", "all_benchmarks_run_in_one_command"];
@@ -246,7 +249,11 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     ];
     // The tests wait for their programs and for the check of the format.
     steps.extend(background.drain(..2));
-    steps.push(Step::command("process tests", single_build(root, &short_tests("", [PROCESS_TESTS]))));
+    let process_tests = || single_build(root, &short_tests("", [PROCESS_TESTS]));
+    let (mut busy, mut waiting) = (process_tests(), process_tests());
+    busy.args(WAITING_PROCESS_TESTS.into_iter().flat_map(|name| ["--skip", name]));
+    waiting.args(WAITING_PROCESS_TESTS);
+    steps.push(Step::command("process tests", busy));
     let mut tests = single_build(root, &other_tests);
     tests.args(UNTIMED_UNIT_TESTS.into_iter().flat_map(|name| ["--skip", name]));
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
@@ -255,12 +262,12 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         tests.env("RUST_TEST_THREADS", (cores + 1).to_string());
     }
     // Doc tests use only one core. Some start nodes, which time out at a low priority.
-    let (start_doc_tests, doc_tests) = Step::background(
+    let (start_more, more) = Step::background(
         "more background",
-        vec![("doc tests", single_build(root, &format!("{TEST} --doc")))],
+        vec![("doc tests", single_build(root, &format!("{TEST} --doc"))), ("waiting process tests", waiting)],
     );
-    steps.extend([start_doc_tests, Step::command("tests", tests)]);
-    background.extend(doc_tests);
+    steps.extend([start_more, Step::command("tests", tests)]);
+    background.extend(more);
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
         steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
