@@ -171,7 +171,7 @@ impl World {
         let term = self.term_last;
         self.trace(|| format!("ctl   term {term} on n{node} begins"));
         let config = self.settings.controller.clone();
-        let boot = self.state.topology.node(&name(node)).expect("registered").boot;
+        let boot = Self::boot_id(node, self.nodes[node].boots);
         let controller = Controller::new(config, name(node), boot, self.state.clone(), self.now);
         self.seat = Some(ControllerTerm { term, node, controller, armed: None, timer: 0 });
         self.drive_seat();
