@@ -68,10 +68,29 @@ fn repairs(criterion: &mut Criterion) {
     group.finish();
 }
 
+/// Repairs at the largest number of partitions. The controller renews no lease during a repair.
+fn large_repairs(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("repair_16384");
+    group.sample_size(10);
+    for (name, before, after, zones) in [
+        ("from_3_to_4_nodes", 3, 4, None),
+        ("from_3_to_6_nodes_in_3_zones", 3, 6, Some(3)),
+        ("from_31_to_64_nodes", 31, 64, None),
+        ("from_999_to_1000_nodes", 999, 1_000, None),
+        ("1000_nodes_in_2_zones", 1_000, 1_000, Some(2)),
+    ] {
+        let (rows, nodes) = (table(&nodes(before, zones), 16_384), nodes(after, zones));
+        let budget = Budget { moves_max: u32::MAX, leader_moves_max: u32::MAX };
+        let plan = || repair(black_box(&rows), black_box(&nodes), COPIES, budget);
+        group.bench_function(name, |bencher| bencher.iter(plan));
+    }
+    group.finish();
+}
+
 fn round_robin(nodes: &[PlacementNode]) -> Vec<PartitionPlacement> {
     let table = first_table(Strategy::RoundRobin, nodes, PARTITIONS, COPIES);
     table.into_iter().map(placement).collect()
 }
 
-criterion_group!(benches, first_tables, repairs);
+criterion_group!(benches, first_tables, repairs, large_repairs);
 criterion_main!(benches);

@@ -5,27 +5,34 @@
 //! Shortest augmenting paths find the optimum of such a flow with convex costs, so the remaining unevenness
 //! can't be avoided.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::iter::successors;
 
 use super::nodes::{CountedNode, NodeIndex, Nodes, PerNode};
+use super::steps::StepCache;
 
 /// Items to distribute. The nodes are the vertices, and a row that may shift an item from one node to
-/// another is an edge.
+/// another is an edge. Whether a shift is allowed, and its preference, depend only on the row of the shift.
 pub(super) trait Graph {
     fn nodes(&self) -> &Nodes;
     fn counted(&self, node: NodeIndex) -> CountedNode;
     /// Returns the rows in which `node` has an item to give.
     fn rows_of(&self, node: NodeIndex) -> impl Iterator<Item = usize>;
+    /// Returns the nodes that have an item of `row`.
+    fn holders(&self, row: usize) -> &[NodeIndex];
     /// Returns true if `step` is allowed. `step.row` is in
     /// `rows_of(step.source)`.
     fn allows(&self, step: PlacementShift) -> bool;
     /// Returns false if no step like `step` to any node in the zone of its target is allowed.
     fn allows_zone(&self, step: PlacementShift) -> bool;
     /// Ranks steps between the same two nodes. The step with the greatest value is preferred.
-    fn preference(&self, step: PlacementShift) -> impl Ord;
+    fn preference(&self, step: PlacementShift) -> Preference;
     fn shift(&mut self, step: PlacementShift);
 }
+
+/// Rank of a shift: a class, and a pseudo-random score that breaks ties.
+pub(super) type Preference = (u8, u64);
 
 /// Shift of one item of `row` from `source` to `target`.
 #[derive(Clone, Copy)]
@@ -49,20 +56,21 @@ pub(super) enum ShiftScope {
 ///
 /// The loop terminates because every shift lowers the sum of `count² / weight` over all nodes.
 pub(super) fn even_out<G: Graph>(graph: &mut G, reach: ShiftScope) {
-    while pass(graph, ShiftScope::Direct) {}
+    let mut cache = StepCache::new(graph.nodes());
+    while pass(graph, &mut cache, ShiftScope::Direct) {}
     if reach == ShiftScope::Chains {
-        while pass(graph, ShiftScope::Chains) {}
+        while pass(graph, &mut cache, ShiftScope::Chains) {}
     }
 }
 
 /// Tries to relieve every node once, beginning with the node furthest above its share. Returns true if any
 /// item was shifted.
-fn pass<G: Graph>(graph: &mut G, reach: ShiftScope) -> bool {
+fn pass<G: Graph>(graph: &mut G, cache: &mut StepCache, reach: ShiftScope) -> bool {
     let mut settled = graph.nodes().per_node(false);
     let mut shifted = false;
     while let Some(source) = next_source(graph, &settled) {
-        match relief(graph, source, reach, &settled) {
-            Ok(path) if shift_along(graph, &path) => shifted = true,
+        match relief(graph, cache, source, reach, &settled) {
+            Ok(path) if shift_along(graph, cache, &path) => shifted = true,
             Ok(_) => settled[source] = true,
             Err(reached) => reached.into_iter().for_each(|node| settled[node] = true),
         }
@@ -91,6 +99,7 @@ type SearchResult = Result<Vec<NodeIndex>, Vec<NodeIndex>>;
 /// everything that the node can reach, and the node is not further above its share.
 fn relief<G: Graph>(
     graph: &G,
+    cache: &mut StepCache,
     source: NodeIndex,
     reach: ShiftScope,
     settled: &PerNode<bool>,
@@ -101,41 +110,30 @@ fn relief<G: Graph>(
     match reach {
         ShiftScope::Direct => {
             let goals = nodes.targets().filter(|&node| is_goal(node)).collect();
-            ShiftSearch::new(nodes, source, goals).path_to(graph, is_goal).map_err(|_| [source].into())
+            ShiftSearch::new(nodes, source, goals).path_to(graph, cache, is_goal).map_err(|_| [source].into())
         }
         ShiftScope::Chains => {
             let open = nodes.targets().filter(|&node| node != source && !settled[node]).collect();
-            ShiftSearch::new(nodes, source, open).path_to(graph, is_goal)
+            ShiftSearch::new(nodes, source, open).path_to(graph, cache, is_goal)
         }
     }
 }
 
 /// Shifts one item along each edge of `path`, each from a different row. If a shift makes a later one
 /// impossible, all shifts are undone and the function returns false.
-fn shift_along<G: Graph>(graph: &mut G, path: &[NodeIndex]) -> bool {
+fn shift_along<G: Graph>(graph: &mut G, cache: &mut StepCache, path: &[NodeIndex]) -> bool {
     let mut done: Vec<PlacementShift> = Vec::with_capacity(path.len());
     for edge in path.windows(2) {
-        let Some(step) = best_step(graph, edge[0], edge[1], &done) else {
+        let Some(step) = cache.best(graph, edge[0], edge[1], &done) else {
             for &PlacementShift { row, source, target } in done.iter().rev() {
-                graph.shift(PlacementShift { row, source: target, target: source });
+                cache.shift(graph, PlacementShift { row, source: target, target: source });
             }
             return false;
         };
-        graph.shift(step);
+        cache.shift(graph, step);
         done.push(step);
     }
     true
-}
-
-fn best_step<G: Graph>(
-    graph: &G,
-    source: NodeIndex,
-    target: NodeIndex,
-    done: &[PlacementShift],
-) -> Option<PlacementShift> {
-    let unused = |row: &usize| done.iter().all(|step| step.row != *row);
-    let steps = graph.rows_of(source).filter(unused).map(|row| PlacementShift { row, source, target });
-    steps.filter(|&step| graph.allows(step)).max_by_key(|&step| graph.preference(step))
 }
 
 /// Breadth-first search, one level at a time.
@@ -155,12 +153,20 @@ impl ShiftSearch {
 
     /// Returns the path to the nearest goal; of several equally near goals, the one furthest below its
     /// share.
-    fn path_to<G: Graph>(mut self, graph: &G, is_goal: impl Fn(NodeIndex) -> bool) -> SearchResult {
+    fn path_to<G: Graph>(
+        mut self,
+        graph: &G,
+        cache: &mut StepCache,
+        is_goal: impl Fn(NodeIndex) -> bool,
+    ) -> SearchResult {
         let nodes = graph.nodes();
         let mut level_start = 0;
         while level_start < self.reached.len() {
             let level_end = self.reached.len();
-            self.expand(graph, level_start, level_end);
+            for at in level_start..level_end {
+                let source = self.reached[at];
+                self.expand(graph, source, &mut cache.blocked[source]);
+            }
             let goals = self.reached[level_end..].iter().copied().filter(|&node| is_goal(node));
             let goals = goals.map(|node| graph.counted(node));
             let best = goals.min_by(|&a, &b| nodes.order_of_taking(a, b).then(a.node.cmp(&b.node)));
@@ -174,16 +180,16 @@ impl ShiftSearch {
         Err(self.reached)
     }
 
-    fn expand<G: Graph>(&mut self, graph: &G, level_start: usize, level_end: usize) {
-        for at in level_start..level_end {
-            let source = self.reached[at];
-            for row in graph.rows_of(source) {
-                if self.open.is_empty() {
-                    return;
-                }
-                self.visit(graph, row, source);
+    /// Reaches all open nodes to which `source` can shift an item. `blocked` lists the targets that `source` can't reach.
+    /// Targets that stay open are added to it.
+    fn expand<G: Graph>(&mut self, graph: &G, source: NodeIndex, blocked: &mut BTreeSet<NodeIndex>) {
+        for row in graph.rows_of(source) {
+            if self.open.iter().flatten().all(|target| blocked.contains(target)) {
+                return;
             }
+            self.visit(graph, row, source);
         }
+        blocked.extend(self.open.iter().flatten());
     }
 
     fn visit<G: Graph>(&mut self, graph: &G, row: usize, source: NodeIndex) {

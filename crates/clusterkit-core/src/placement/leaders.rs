@@ -4,7 +4,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::even::{Graph, PlacementShift};
+use super::even::{Graph, PlacementShift, Preference};
 use super::nodes::{CountedNode, NodeIndex, Nodes, PerNode};
 use super::table::Row;
 use super::{PartitionPlacement, PlacementState};
@@ -130,6 +130,10 @@ impl Graph for Leaders<'_> {
         self.led[node].iter().copied().filter(move |&row| !(self.rows[row].frozen || self.rows[row].pinned))
     }
 
+    fn holders(&self, row: usize) -> &[NodeIndex] {
+        self.rows[row].leader.as_slice()
+    }
+
     fn allows(&self, step: PlacementShift) -> bool {
         let row = &self.rows[step.row];
         row.electable.contains(&step.target) || row.before == Some(step.target)
@@ -139,7 +143,7 @@ impl Graph for Leaders<'_> {
         true
     }
 
-    fn preference(&self, step: PlacementShift) -> impl Ord {
+    fn preference(&self, step: PlacementShift) -> Preference {
         let row = &self.rows[step.row];
         let saved = u8::from(row.before != Some(step.source)) + u8::from(row.before == Some(step.target));
         (saved, self.nodes.score(step.row, step.target))

@@ -23,6 +23,7 @@ mod leaders;
 mod nodes;
 mod plan;
 mod solve;
+mod steps;
 mod table;
 
 use alloc::collections::BTreeSet;

@@ -1,12 +1,13 @@
 //! Computes the table that meets the goals of the placement, moving as few replicas as possible.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::PlacementState;
-use super::even::{Graph, PlacementShift, ShiftScope, even_out};
+use super::even::{Graph, PlacementShift, Preference, ShiftScope, even_out};
 use super::nodes::{CountedNode, NodeIndex, Nodes};
-use super::table::PlacementTable;
+use super::table::{PlacementTable, Row};
 
 /// Changes `copies` of every row that isn't frozen, following the goals of this module in order of
 /// priority.
@@ -82,10 +83,15 @@ fn replace_leaving(table: &mut PlacementTable<'_>) {
 /// Moves replicas that share a zone with another replica of the row to a zone with fewer replicas, if a
 /// node there has room.
 fn spread_over_zones(table: &mut PlacementTable<'_>) {
+    let nodes = table.nodes;
+    let zones: BTreeSet<_> = nodes.targets().map(|node| nodes[node].zone).collect();
     for row in open_rows(table) {
         while crowded_copies(table, row).into_iter().any(|node| {
             let crowd_max = table.crowd(row, node, None) - 1;
-            place(table, row, Some(node), crowd_max)
+            // With fewer zones than replicas, this spares every row a pass over all nodes.
+            let copies_in =
+                |zone| table.rows[row].copies.iter().filter(|&&copy| nodes[copy].zone == zone).count();
+            zones.iter().any(|&zone| copies_in(zone) <= crowd_max) && place(table, row, Some(node), crowd_max)
         }) {}
     }
 }
@@ -166,7 +172,13 @@ impl Graph for Copies<'_, '_> {
     }
 
     fn rows_of(&self, node: NodeIndex) -> impl Iterator<Item = usize> {
-        self.table.held[node].iter().copied().filter(|&row| !self.table.rows[row].frozen)
+        // A row in which no replica moves has no free moves.
+        let is_open = |row: &Row| !row.frozen && (self.moves == Moves::All || row.copies != row.before);
+        self.table.held[node].iter().copied().filter(move |&row| is_open(&self.table.rows[row]))
+    }
+
+    fn holders(&self, row: usize) -> &[NodeIndex] {
+        &self.table.rows[row].copies
     }
 
     fn allows(&self, step: PlacementShift) -> bool {
@@ -180,9 +192,9 @@ impl Graph for Copies<'_, '_> {
         crowd(step.target) <= crowd(step.source)
     }
 
-    fn preference(&self, step: PlacementShift) -> impl Ord {
+    fn preference(&self, step: PlacementShift) -> Preference {
         let follows = self.table.rows[step.row].leader != Some(step.source);
-        (self.saved(step), follows, self.table.nodes.score(step.row, step.target))
+        (2 * self.saved(step) + u8::from(follows), self.table.nodes.score(step.row, step.target))
     }
 
     fn shift(&mut self, step: PlacementShift) {

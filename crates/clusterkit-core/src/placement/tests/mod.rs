@@ -1,5 +1,6 @@
 //! Tests of the guarantees of the placement, on tables small enough to check by counting.
 
+mod cost;
 mod spread;
 mod world;
 
