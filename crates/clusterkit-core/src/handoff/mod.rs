@@ -341,7 +341,7 @@ impl HookScheduler {
         let role = self.role_of(partition);
         if let Some(uid) = role.uid() {
             self.replicas.entry(partition).or_insert_with(|| {
-                self.notes.wanted.insert((partition, uid));
+                self.notes.insert((partition, uid));
                 ReplicaStages::new(uid, self.leads_at_once)
             });
         }
@@ -495,7 +495,7 @@ impl HookScheduler {
                 self.actions.push_back(HookAction::OpenLease { partition, epoch: *epoch });
             }
             HookCall::Release { uid, .. } => {
-                self.notes.wanted.remove(&(partition, *uid));
+                self.notes.remove((partition, *uid));
                 self.replicas.remove(&partition);
                 self.pending_leases.remove(&partition);
             }

@@ -13,7 +13,9 @@ type ListedReplica = (PartitionId, ReplicaUid);
 #[derive(Debug)]
 pub(super) struct DurableReplicaList {
     /// The list as it should be.
-    pub(super) wanted: BTreeSet<ListedReplica>,
+    wanted: BTreeSet<ListedReplica>,
+    /// True if `wanted` has changed since it was last compared with `saved`, which takes a pass over all replicas.
+    has_changed: bool,
     /// The list as it would be after a crash.
     pub(super) saved: BTreeSet<ListedReplica>,
     saving: Option<(Token, BTreeSet<ListedReplica>)>,
@@ -22,12 +24,20 @@ pub(super) struct DurableReplicaList {
 impl DurableReplicaList {
     pub(super) fn new(recovered: impl IntoIterator<Item = ListedReplica>) -> Self {
         let saved: BTreeSet<_> = recovered.into_iter().collect();
-        Self { wanted: saved.clone(), saved, saving: None }
+        Self { wanted: saved.clone(), has_changed: false, saved, saving: None }
+    }
+
+    pub(super) fn insert(&mut self, replica: ListedReplica) {
+        self.has_changed |= self.wanted.insert(replica);
+    }
+
+    pub(super) fn remove(&mut self, replica: ListedReplica) {
+        self.has_changed |= self.wanted.remove(&replica);
     }
 
     /// Returns the list to write now, or `None` if nothing changed or a write is in progress.
     pub(super) fn begin(&mut self, token: Token) -> Option<Vec<ListedReplica>> {
-        if self.saving.is_some() || self.wanted == self.saved {
+        if self.saving.is_some() || !core::mem::take(&mut self.has_changed) || self.wanted == self.saved {
             return None;
         }
         self.saving = Some((token, self.wanted.clone()));

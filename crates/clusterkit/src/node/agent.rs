@@ -108,8 +108,8 @@ impl Agent {
         let raft = shared.raft.get().expect("the Raft group starts before the agent");
         let mut schedule = HeartbeatSchedule::start(&shared, raft);
         let mut inputs = Vec::with_capacity(INPUTS_PER_STEP);
+        let mut due = self.runner.stages.poll_timeout();
         loop {
-            let due = self.runner.stages.poll_timeout();
             // `shared` keeps the senders of all channels.
             tokio::select! {
                 biased;
@@ -125,8 +125,13 @@ impl Agent {
                     for input in inputs.drain(..) {
                         self.runner.handle(input)?;
                     }
+                    if let Some(pause) = self.runner.summary_pause() {
+                        due = due.into_iter().chain([clock.now() + pause]).min();
+                        continue;
+                    }
                 }
             }
+            due = self.runner.stages.poll_timeout();
             self.runner.publish();
             self.report();
             // This node's own topology may already say that it has left.

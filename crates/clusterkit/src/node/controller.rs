@@ -11,6 +11,7 @@ use clusterkit_core::control::{
 };
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
+use clusterkit_core::limits::COMMANDS_PER_ENTRY_MAX;
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Cluster, ClusterConfig, Node};
@@ -89,6 +90,8 @@ pub(super) async fn run(
         if leadership.is_me {
             info!(target: LOG, term = leadership.term, "this node is now the controller");
             let (results, outcomes) = mpsc::channel(RESULTS_MAX);
+            let (batched, requests) = mpsc::channel(INBOX_MAX);
+            shared.spawn(write_batches(Arc::clone(&shared), raft.clone(), requests));
             let term = ControllerTerm {
                 shared: &shared,
                 raft: &raft,
@@ -100,6 +103,7 @@ pub(super) async fn run(
                 changing_voters: false,
                 has_handed_over: &mut has_handed_over,
                 departure: Arc::default(),
+                batched,
             };
             term.run(&mut inbox).await;
             info!(target: LOG, term = leadership.term, "this node is no longer the controller");
@@ -138,6 +142,8 @@ struct ControllerTerm<'a> {
     /// Passes [`Controller::has_handed_over`] from one term of this node to the next.
     has_handed_over: &'a mut bool,
     departure: Arc<DepartureLock>,
+    /// Requests for [`write_batches`].
+    batched: mpsc::Sender<ProposeRequest>,
 }
 
 impl ControllerTerm<'_> {
@@ -435,16 +441,16 @@ impl ControllerTerm<'_> {
     }
 
     fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeResponse>) {
+        if matches!(request, Command::Handoff { .. } | Command::SetInSync(_)) {
+            if let Err(full) = self.batched.try_send((request, reply)) {
+                drop(full.into_inner().1.send(ProposeResponse::NoController));
+            }
+            return;
+        }
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
         let departure = Arc::clone(&self.departure);
         self.shared.spawn(async move {
-            let outcome = checked_propose(&shared, &raft, &departure, request).await;
-            let response = match outcome.map(|mut outcomes| outcomes.pop()) {
-                Ok(Some(outcome)) => ProposeResponse::Done(outcome),
-                Err(ProposeError::NotController) => ProposeResponse::NoController,
-                Ok(None) | Err(_) => ProposeResponse::Unknown,
-            };
-            drop(reply.send(response));
+            respond(checked_propose(&shared, &raft, &departure, request).await, [reply]);
         });
     }
 
@@ -505,6 +511,33 @@ impl ControllerTerm<'_> {
             }
             ControllerTaskResult::VoterStep
         });
+    }
+}
+
+/// A command, and the receiver of its outcome.
+type ProposeRequest = (Command, oneshot::Sender<ProposeResponse>);
+
+/// Writes one log entry at a time, with all requests that have arrived meanwhile. Each entry costs every node a pass over
+/// all partitions, and the restart of a node causes a request for each of its replicas.
+async fn write_batches(shared: Arc<Shared>, raft: RaftGroup, mut requests: mpsc::Receiver<ProposeRequest>) {
+    let mut batch = Vec::new();
+    while requests.recv_many(&mut batch, COMMANDS_PER_ENTRY_MAX).await > 0 {
+        // While commits hang, requesters give up and send their requests again.
+        let awaited = batch.drain(..).filter(|(_, reply)| !reply.is_closed());
+        let (commands, replies): (Vec<_>, Vec<_>) = awaited.unzip();
+        if !commands.is_empty() {
+            respond(timed_propose(&shared, &raft, &commands, CONTROLLER_TIMEOUT).await, replies);
+        }
+    }
+}
+
+/// Sends the outcome of each command of a log entry to its requester.
+fn respond(result: ProposeResult, replies: impl IntoIterator<Item = oneshot::Sender<ProposeResponse>>) {
+    let is_refused = matches!(result, Err(ProposeError::NotController));
+    let mut outcomes = result.into_iter().flatten();
+    for reply in replies {
+        let failure = if is_refused { ProposeResponse::NoController } else { ProposeResponse::Unknown };
+        drop(reply.send(outcomes.next().map_or(failure, ProposeResponse::Done)));
     }
 }
 
@@ -595,6 +628,22 @@ mod tests {
         let input = ControllerInput::Join { join: Box::new(join), reply };
         controller.shared().controller_inbox.try_send(input).unwrap();
         tokio::time::timeout(CONTROLLER_TIMEOUT, answer).await.unwrap().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_requests_of_leaders_share_log_entries_and_get_their_own_outcomes() {
+        let cluster = Cluster::start(3).await;
+        let protocol = cluster.node(1).protocol();
+        let before = protocol.control_plane().log_index_last;
+        let request = async |number: u32| {
+            let partition = PartitionId(1_000 + number);
+            let outcome =
+                protocol.propose_in_sync(partition, PartitionVersion(1), [].into(), [].into()).await;
+            assert_eq!(outcome, Err(Rejected::UnknownPartition { partition }.into()));
+        };
+        futures_util::future::join_all((0..100).map(request)).await;
+        let entry_count = protocol.control_plane().log_index_last - before;
+        assert!(entry_count <= 10, "{entry_count} entries");
     }
 
     fn is_formed(node: &ClusterKit) -> bool {

@@ -33,6 +33,8 @@ pub(super) const INBOX_MAX: usize = 1_024;
 /// Maximum number of active hooks for which every change is published immediately. With more hooks, changes
 /// are published with the next heartbeat, so that they don't delay it.
 const SHOWN_AT_ONCE_MAX: usize = 256;
+/// Delay of reports and timers, per active hook, while more than [`SHOWN_AT_ONCE_MAX`] hooks are active.
+const SUMMARY_PAUSE_PER_HOOK: Duration = Duration::from_micros(4);
 /// Timeout for a node's confirmation that it has adopted the record with a new replica.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a copy is attempted again if the leader hasn't adopted the record yet.
@@ -94,6 +96,13 @@ impl StageRunner {
             reports: self.stages.reports().collect(),
             is_released: self.stages.is_released(),
         })
+    }
+
+    /// Returns how long results of hooks are collected before reports and timers are updated, or `None` if there are few
+    /// active hooks. An update visits all replicas, so an update for each result would take quadratic time.
+    pub(super) fn summary_pause(&self) -> Option<Duration> {
+        let count = self.shared.stages.borrow().statuses.len();
+        (count > SHOWN_AT_ONCE_MAX).then(|| SUMMARY_PAUSE_PER_HOOK * count as u32)
     }
 
     /// Returns the reports for the controller.
@@ -166,9 +175,7 @@ impl StageRunner {
         while let Some(action) = self.stages.poll_action() {
             self.execute(action);
         }
-        if self.stages.is_sealed()
-            && let Some(sealed) = self.stopping.take()
-        {
+        if let Some(sealed) = self.stopping.take_if(|_| self.stages.is_sealed()) {
             // An error means that the sender no longer waits.
             sealed.send(()).ok();
         }

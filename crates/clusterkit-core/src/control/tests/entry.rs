@@ -110,4 +110,5 @@ fn the_largest_batches_of_commands_fit_into_one_entry() {
     let unclean = vec![largest_unclean_election(); COMMANDS_PER_ROUND_MAX];
     check("a round of unclean elections", &unclean);
     check("the handoffs of a message", &vec![handoff(); COMMANDS_PER_ENTRY_MAX]);
+    check("the proposals of leaders", &vec![largest_proposal(); COMMANDS_PER_ENTRY_MAX]);
 }

@@ -112,3 +112,14 @@ async fn the_events_of_many_partitions_do_not_displace_the_failure_of_their_node
     let failed = TopologyEvent::NodeFailed { node: node(3) };
     while events.next().await.expect("node runs").expect("no event is lost").event != failed {}
 }
+
+/// With many active hooks, the agent collects their results before it reports them.
+#[tokio::test(start_paused = true)]
+async fn a_node_with_many_partitions_serves_all_of_them_and_publishes_the_end_of_their_hooks() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| builder.expect(1).partitions(1_024)).await;
+    cluster.ready(1).await.expect("node is ready");
+    tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    assert!(cluster.node(1).health().is_healthy());
+    assert_eq!(cluster.node(1).protocol().hooks_in_progress().len(), 0);
+}
