@@ -102,8 +102,9 @@ impl Topology {
     #[must_use]
     pub fn replication_factor_effective(&self) -> u32 {
         let Some(cluster) = &self.cluster else { return 0 };
-        let nodes = self.nodes.values().filter(|node| node.is_placement_target()).count();
-        cluster.config.replication_factor.min(u32::try_from(nodes).unwrap_or(u32::MAX))
+        // Stops early, because callers ask once for each partition.
+        let nodes = self.nodes.values().filter(|node| node.is_placement_target());
+        (1..=cluster.config.replication_factor).zip(nodes).last().map_or(0, |(count, _)| count)
     }
 
     /// Returns the health of `partition`, compared with the configured replication factor. If only one node

@@ -114,7 +114,12 @@ impl LeasePermits {
         if let Some(permits) = known.get(&name).and_then(Weak::upgrade) {
             return permits;
         }
-        known.retain(|_, permits| permits.strong_count() > 0);
+        // Unused entries are removed only when the map is full, since that takes a pass over all of them.
+        if known.len() == known.capacity() {
+            known.retain(|_, permits| permits.strong_count() > 0);
+            let count = known.len();
+            known.reserve(count);
+        }
         let permits = Arc::new(Semaphore::new(LEASE_PERMITS_MAX));
         let permits = Arc::new(QueuePermits {
             permits,
@@ -278,8 +283,8 @@ mod tests {
         assert!(try_acquire("a").is_none());
         assert!(try_acquire("b").is_some());
         drop(held);
-        drop(try_acquire("c"));
-        assert_eq!(permits.0.lock().len(), 1, "unused permits are dropped");
+        (0..1_000).for_each(|number| drop(try_acquire(&format!("q{number}"))));
+        assert!(permits.0.lock().len() < 10, "unused permits are dropped");
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Problem;
-use clusterkit::{ClusterKit, Epoch, HealthReason, NodeId, PartitionId};
+use clusterkit::{ClusterKit, Epoch, NodeId, PartitionId};
 use clusterkit_api::OperationError;
 use clusterkit_api::code::{self, Code};
 use clusterkit_api::graph::json::ReachedLimit;
@@ -176,7 +176,10 @@ impl CallError {
             // No leader is known: a client that wants to be redirected can only try again.
             self.code = code::UNAVAILABLE;
         }
-        if self.code == code::UNAVAILABLE && ck.health().reasons.contains(&HealthReason::NoController) {
+        if self.code == code::UNAVAILABLE
+            && !ck.protocol().has_controller()
+            && ck.topology().cluster.is_some()
+        {
             details.detail = without_controller(&details.detail, &ck.protocol().control_plane().voters);
         }
         self
