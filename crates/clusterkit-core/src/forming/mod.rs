@@ -120,6 +120,8 @@ pub struct ClusterFormation {
     existing: Option<ExistingCluster>,
     /// True once a member has missed this node. The node then belongs to that cluster, even if the member falls silent.
     is_claimed: bool,
+    /// When another node with this node's id last refused a greeting.
+    id_clash_at: Option<Instant>,
     joined_at: Option<Instant>,
     started_at: Instant,
     /// Number of votes that this node has cast, and the time before which it casts no further vote of its
@@ -171,6 +173,7 @@ impl ClusterFormation {
             formed: None,
             existing: None,
             is_claimed: false,
+            id_clash_at: None,
             joined_at: None,
             started_at: now,
             vote_count: 0,
@@ -235,6 +238,13 @@ impl ClusterFormation {
                 }
             }
         }
+    }
+
+    /// Handles a greeting that was refused because its receiver has the id of this node. The receiver may belong to a
+    /// cluster, so this node doesn't vote while such refusals continue.
+    pub fn handle_id_clash(&mut self, now: Instant) {
+        self.now = self.now.max(now);
+        self.id_clash_at = Some(now);
     }
 
     /// Handles the confirmation that the vote of `round` is durable. From now on greetings contain it.
@@ -408,6 +418,7 @@ impl ClusterFormation {
             && self.casting.is_none()
             && self.existing(now).is_none()
             && self.peers.clash(now).is_none()
+            && self.id_clash_at.is_none_or(|at| now.since(at) > CANDIDATE_TIMEOUT)
             && self.has_listened(now)
     }
 

@@ -198,7 +198,7 @@ impl MemberSearch {
         }
         match response.formed {
             Some(cluster) if cluster == self.config.cluster => self.handle_member(now, response),
-            Some(cluster) => self.handle_stranger(now, cluster, response),
+            Some(cluster) => self.handle_stranger(now, addr, cluster, response),
             None => SearchResult::Nothing,
         }
     }
@@ -238,10 +238,20 @@ impl MemberSearch {
         SearchResult::Member
     }
 
-    fn handle_stranger(&mut self, now: Instant, cluster: ClusterId, stranger: &Greeting) -> SearchResult {
+    fn handle_stranger(
+        &mut self,
+        now: Instant,
+        greeted: &str,
+        cluster: ClusterId,
+        stranger: &Greeting,
+    ) -> SearchResult {
         let Candidate { node, node_addr: addr, .. } = stranger.candidate.clone();
         if stranger.cluster_name == self.config.cluster_name && self.missing.contains(&node) {
             return self.report(now, SearchProblem::MemberElsewhere { cluster, node, addr });
+        }
+        // The last address of a member may have been given to any other machine.
+        if !self.config.seeds.iter().any(|seed| seed == greeted) {
+            return SearchResult::Nothing;
         }
         let since = *self.strangers_since.get_or_insert(now);
         let is_certain = self.contact == ControllerContact::Lost && now.since(since) >= WRONG_SEEDS_AFTER;
@@ -456,6 +466,16 @@ mod tests {
         assert!(problem.to_string().contains("clusterkit recover"), "a recovered member must keep its data");
         let response = greeting("b", Some(THEIRS), None);
         assert_eq!(search.handle_response(at(0), "b:1", &response), SearchResult::Report(problem));
+    }
+
+    #[test]
+    fn a_stranger_at_the_old_address_of_a_member_is_not_a_wrong_seed() {
+        let mut search = search(None);
+        search.handle_members(at(0), ControllerContact::Lost, &missing(&["b"]));
+        for now in [at(0), at(60_000)] {
+            let result = search.handle_response(now, "b:1", &greeting("x", Some(THEIRS), None));
+            assert_eq!(result, SearchResult::Nothing);
+        }
     }
 
     #[test]

@@ -31,8 +31,8 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of pending greetings, in either direction.
 const GREETINGS_MAX: usize = EXPECT_MAX as usize * 4;
-/// How long a node id conflict is tolerated. The conflict can be with an earlier run of this node whose
-/// death isn't known yet; if it lasts longer, another node has the same id.
+/// How long a node id conflict is tolerated in addition to `dead_after`. The conflict can be with an earlier run of
+/// this node whose death isn't known yet; if it lasts longer, another node has the same id.
 const ID_CONFLICT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two attempts to join.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
@@ -67,7 +67,7 @@ pub(crate) async fn find(
         responses,
         problems: BTreeMap::new(),
         joining: false,
-        clash_since: None,
+        clash: None,
         unreachable: None,
         found: None,
     };
@@ -99,7 +99,8 @@ struct FormationTask<'a> {
     /// Last problem with each address. The empty address stands for problems of the search as a whole.
     problems: BTreeMap<String, FormingProblem>,
     joining: bool,
-    clash_since: Option<Instant>,
+    /// The first refusal because another node has this node's id, and its time.
+    clash: Option<(JoinRefusal, Instant)>,
     /// The latest refusal because the controller can't reach this node.
     unreachable: Option<JoinRefusal>,
     found: Option<Membership>,
@@ -122,7 +123,10 @@ impl FormationTask<'_> {
                 Action::Report(SearchProblem::ClusterUnavailable { .. }) if self.unreachable.is_some() => {}
                 Action::Report(problem) => {
                     tracing::warn!(target: "clusterkit::membership", %problem, "cannot form a cluster yet");
-                    self.problems.insert(String::new(), problem.into());
+                    // A silent address has an entry of its own, and must not displace a more helpful problem.
+                    if !matches!(problem, SearchProblem::NoResponse { .. }) {
+                        self.problems.insert(String::new(), problem.into());
+                    }
                 }
             }
         }
@@ -184,7 +188,10 @@ impl FormationTask<'_> {
                     self.problems.insert(addr.clone(), problem);
                     self.forming.handle_unreachable(self.shared.now(), &addr, reason);
                 }
-                Err(refusal) => self.handle_join_response(JoinResponse::Refused(refusal))?,
+                Err(refusal) => {
+                    self.forming.handle_id_clash(self.shared.now());
+                    self.handle_join_response(JoinResponse::Refused(refusal))?;
+                }
             },
             PeerResponse::Join(response) => {
                 self.joining = false;
@@ -204,9 +211,8 @@ impl FormationTask<'_> {
             }
             JoinResponse::Refused(refusal @ JoinRefusal::Rejected(Rejected::NodeIdInUse { .. })) => {
                 let now = self.shared.now();
-                let since = *self.clash_since.get_or_insert(now);
-                let patient = now.since(since) < ID_CONFLICT_TIMEOUT;
-                if patient { Ok(()) } else { Err(StartError::Refused(refusal)) }
+                let since = self.clash.get_or_insert((refusal.clone(), now)).1;
+                if self.tolerates_clash(since) { Ok(()) } else { Err(StartError::Refused(refusal)) }
             }
             JoinResponse::Refused(refusal @ JoinRefusal::Unreachable { .. }) => {
                 warn_unreachable(self.shared, &refusal);
@@ -218,8 +224,15 @@ impl FormationTask<'_> {
         }
     }
 
+    fn tolerates_clash(&self, since: Instant) -> bool {
+        self.shared.now().since(since)
+            < self.shared.settings.controller.detector.dead_after + ID_CONFLICT_TIMEOUT
+    }
+
     fn no_cluster(&self) -> StartError {
-        if let Some(refusal) = &self.unreachable {
+        // An older conflict has ended, or the start would have failed with it.
+        let clash = self.clash.as_ref().filter(|(_, since)| self.tolerates_clash(*since));
+        if let Some(refusal) = self.unreachable.as_ref().or(clash.map(|(refusal, _)| refusal)) {
             return StartError::Refused(refusal.clone());
         }
         let seconds = self.shared.settings.join_timeout.as_secs();

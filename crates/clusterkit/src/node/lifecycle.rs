@@ -294,6 +294,12 @@ async fn become_member(
         }
         known => known?,
     };
+    // Use the founders only if no members are stored, because a founder may have been removed.
+    if known == KnownMembers::default() {
+        known
+            .members
+            .extend(membership.founders.iter().filter(|founder| founder.node != shared.node).cloned());
+    }
     if !membership.log_written && !membership.founders.is_empty() && known.formed_at.is_none() {
         // Stored before the log is written. If the file is lost later, an old cluster doesn't pass for a new one.
         known.formed_at = Some(shared.settings.clock.wall().0);

@@ -50,15 +50,14 @@ pub(super) async fn run(
         formed_ago: formed_ago(&shared, &known),
     };
     let core = MemberSearch::new(config, shared.now());
-    let founders = membership.founders.into_iter().filter(|founder| founder.node != shared.node);
     let (responses, outcomes) = mpsc::channel(GREETINGS_MAX);
-    let members = founders.clone().chain(known.members.clone()).map(|member| (member.store, member));
+    let members = known.members.iter().map(|member| (member.store, member.clone()));
     let mut search = MemberSearchTask {
         core,
         cluster: membership.cluster,
         notes,
         saved: KnownMembers::default(),
-        founders: founders.collect(),
+        founders: membership.founders,
         members: members.collect(),
         known,
         responses,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit::core::control::Rejected;
-use clusterkit::core::forming::{SearchProblem, Unreachable};
+use clusterkit::core::forming::Unreachable;
 use clusterkit::core::topology::{MembershipStage, Node};
 use clusterkit::testing::{Cluster, SimDisk};
 use clusterkit::{
@@ -706,18 +706,13 @@ async fn a_disk_that_breaks_at_any_time_before_the_node_is_ready_stops_it() {
 #[tokio::test(start_paused = true)]
 async fn unreachable_seeds_are_listed_in_the_error() {
     let mut cluster = Cluster::new();
-    // A silent seed is reported at a retry, whose time is random.
     let builder = cluster.builder(2).seeds(["nowhere:7000"]).join_timeout(Duration::from_secs(20));
     let error = builder.start().await.unwrap_err();
     let StartError::NoCluster { seconds: 20, problems } = &error else { panic!("{error}") };
     let addr = "nowhere:7000".to_owned();
-    let expect = [
-        FormingProblem::Unreachable { addr: addr.clone(), reason: Unreachable::Refused },
-        FormingProblem::Candidates(SearchProblem::NoResponse { addr }),
-    ];
-    assert_eq!(*problems, expect);
+    assert_eq!(*problems, [FormingProblem::Unreachable { addr, reason: Unreachable::Refused }]);
     let text = "found no cluster within 20 s: nowhere:7000: nothing listens there; \
-         no response from nowhere:7000; start that node, or check the address and the network";
+         start the other nodes, or check the seeds and the network";
     assert_eq!(error.to_string(), text);
 }
 

@@ -150,6 +150,63 @@ async fn a_second_cluster_continues_after_the_first_one_removed_its_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restarted_founder_does_not_stop_the_new_cluster_of_a_removed_founder() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.until(1, "healthy", healthy_with(3)).await;
+    cluster.kill(3).await;
+    cluster.wipe(3);
+    cluster.until(1, "node 3 down", |topology| topology.nodes[&id(3)].liveness.is_down()).await;
+    cluster.node(1).admin().remove(&id(3), true).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await; // tidy: the clock is paused
+    cluster.launch([3], alone).await;
+    ready(&cluster, 3).await;
+    cluster.kill(1).await;
+    cluster.launch([1], |builder| builder).await;
+    ready(&cluster, 1).await;
+    tokio::time::sleep(Duration::from_secs(5)).await; // tidy: the clock is paused
+    assert!(cluster.node(3).protocol().is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_waits_until_the_silent_node_is_declared_dead() {
+    let mut config = ControllerConfig::default();
+    config.detector.dead_after = Duration::from_secs(10);
+    let mut cluster = Cluster::new();
+    cluster.launch(1..=3, |builder| builder.expect(3).controller(config.clone())).await;
+    cluster.until(1, "healthy", healthy_with(3)).await;
+    let controller = cluster.node(1).protocol().control_plane().controller;
+    let lost = if controller == Some(id(3)) { 2 } else { 3 };
+    cluster.net().partition(&[&[id(lost).as_str()], &["node-1", id(5 - lost).as_str(), "spare"]]);
+    cluster.kill(lost).await;
+
+    let (net, disk) = (Arc::new(cluster.net().host("spare")), Arc::new(SimDisk::new()));
+    let spare = cluster.builder(lost).environment(cluster.clock(), net, disk).listen("spare:7000");
+    let node = spare.seeds(["node-1:7000"]).controller(config).start().await.unwrap();
+    assert_eq!(cluster_id(&node), cluster_id(cluster.node(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_forms_no_cluster_while_its_seed_has_the_same_id() {
+    let (mut cluster, _) = founded_by_one([]).await;
+    for (host, seconds) in [("patient", 60), ("hasty", 2)] {
+        let (net, disk) = (Arc::new(cluster.net().host(host)), Arc::new(SimDisk::new()));
+        let clone =
+            cluster.builder(1).environment(cluster.clock(), net, disk).listen(&format!("{host}:7000"));
+        let clone = clone.seeds(["node-1:7000"]).expect(1).join_timeout(Duration::from_secs(seconds));
+        let error = clone.start().await.unwrap_err().to_string();
+        assert!(error.contains("node id node-1 is in use by node-1:7000"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_seed_does_not_hide_a_wrong_cluster_id() {
+    let mut cluster = Cluster::start(1).await;
+    let joining = cluster.builder(9).seeds(["node-1:7000", "nowhere:7000"]).cluster_id(ClusterId(1));
+    let error = joining.join_timeout(Duration::from_secs(20)).start().await.unwrap_err().to_string();
+    assert!(error.contains("nowhere:7000") && error.contains("may only belong to"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_wiped_founder_forms_no_new_cluster_while_its_old_one_has_no_majority() {
     let (mut cluster, formed) = founded_by_one([2]).await;
     cluster.kill(1).await;
