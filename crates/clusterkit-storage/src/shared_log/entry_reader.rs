@@ -235,6 +235,11 @@ impl<'a> EntryReader<'a> {
         self.unreadable.range((at, page)..).next().map(|(_, error)| error.clone())
     }
 
+    /// Returns the index of the segment and the position of each unreadable page so far, in ascending order.
+    pub(super) fn unreadable_pages(&self) -> Vec<(usize, u64)> {
+        self.unreadable.keys().copied().collect()
+    }
+
     fn read_entry(&mut self, at: usize, position: u64) -> Result<Read, DiskError> {
         let bytes = self.contents(at)?.bytes;
         Ok(self.decode(at, &bytes.slice((position as usize).min(bytes.len())..)))

@@ -20,7 +20,7 @@ use super::table::SegmentTable;
 use super::{Options, SharedLog, StreamId};
 use crate::checked::{FileDamage, ReadFileError, read_checked, temporary_path, write_checked};
 use crate::disk::{Disk, DiskError, DiskFile, OpenMode};
-use crate::limits::{READ_BYTES_MAX, SEGMENT_BYTES_MAX, SHARED_SEGMENT_BYTES_MIN};
+use crate::limits::{PAGE_BYTES, READ_BYTES_MAX, SEGMENT_BYTES_MAX, SHARED_SEGMENT_BYTES_MIN};
 
 const FORMAT_NAME: &str = "format";
 const MARK_NAME: &str = "mark";
@@ -299,6 +299,8 @@ struct FoundLog {
     ends: BTreeMap<usize, u64>,
     /// End of the last byte that is not zero, for the segments that were scanned.
     written: BTreeMap<usize, u64>,
+    /// Index of the segment and position of each page that is a hole because it can't be read.
+    unreadable_pages: Vec<(usize, u64)>,
 }
 
 impl FoundLog {
@@ -341,7 +343,18 @@ impl FoundLog {
             return Err(OpenError::Damaged { segment, position, number, synced: replay.mark });
         }
         let torn_number_end = remaining.map_or(0, |remaining| remaining.number_end);
-        Ok(FoundLog { sources, at, position, number, torn_number_end, replay, ends, written })
+        let unreadable_pages = reader.unreadable_pages();
+        Ok(FoundLog {
+            sources,
+            at,
+            position,
+            number,
+            torn_number_end,
+            replay,
+            ends,
+            written,
+            unreadable_pages,
+        })
     }
 
     /// Removes leftover files, cuts off the torn tail and creates the log.
@@ -436,10 +449,15 @@ impl FoundLog {
         let first = self.replay.trail.front().filter(|_| self.replay.mark < self.number);
         let Some(&EntryPosition { at: first, position, .. }) = first else { return Ok(()) };
         for at in first..=self.at {
-            let start = if at == first { position } else { 0 };
+            let mut start = if at == first { position } else { 0 };
             let end = if at == self.at { Some(self.position) } else { self.ends.get(&at).copied() };
             if let (Some(segment), Some(end)) = (&self.sources[at].segment, end) {
+                for &(_, page) in self.unreadable_pages.iter().filter(|page| page.0 == at) {
+                    write_back(&*segment.file, start, page.min(end))?;
+                    start = start.max(page + PAGE_BYTES as u64);
+                }
                 write_back(&*segment.file, start, end)?;
+                segment.file.sync_data()?;
             }
         }
         Ok(())
@@ -476,7 +494,7 @@ fn write_back(file: &dyn DiskFile, start: u64, end: u64) -> Result<(), DiskError
         let filled = file.read_at(at, &mut buffer[..count])?;
         file.write_at(at, &buffer[..filled])?;
     }
-    file.sync_data()
+    Ok(())
 }
 
 fn damage(dir: &SegmentDir, sources: &[ExpectedSegment], replay: &Replay) -> Option<LogDamage> {

@@ -1048,6 +1048,23 @@ fn an_unreadable_page_is_reported_or_fails_the_opening() {
     assert!(reported > 3 && refused > 3, "{reported} reported, {refused} refused");
 }
 
+#[test]
+fn an_unreadable_page_before_the_last_sync_does_not_block_the_start_after_a_power_failure() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 16 * PAGE_BYTES as u64, ..options() };
+    let (mut log, _) = SharedLog::open(Arc::new(disk.clone()), Path::new(DIR), &options).unwrap();
+    for (stream, length) in [(StreamId(1), 3 * PAGE_BYTES), (StreamId(2), 10)] {
+        log.create(stream, 0).unwrap();
+        log.append(stream, 0, &[Bytes::from(vec![7; length])]).unwrap();
+        log.sync().unwrap();
+    }
+    disk.crash_clean();
+    let bad = BadPage { disk, path: Path::new(DIR).join("0000000001.seg"), page: PAGE_BYTES as u64 };
+    let (log, recovery) = SharedLog::open(Arc::new(bad), Path::new(DIR), &options).unwrap();
+    assert_eq!(recovery.damage.unwrap().streams, [StreamId(1)]);
+    assert_eq!(log.stream(StreamId(2)).unwrap().records, 0..1);
+}
+
 /// A disk with a page that always fails to be read.
 #[derive(Clone, Debug)]
 struct BadPage {
