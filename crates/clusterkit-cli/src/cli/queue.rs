@@ -184,7 +184,7 @@ Examples:
 The command runs in sh, with the payload as standard input and the variables CK_QUEUE, CK_JOB_ID, CK_JOB_TRIES and \
 CK_JOB_LEASE in its environment. Exit code 0 acknowledges the job. After any other exit code the job is retried later, with the \
 last line of standard error as the reason. The worker extends the lease of a job while its command runs. After Ctrl-C, SIGTERM or SIGHUP, \
-running commands are finished first.
+running commands are finished first. A second Ctrl-C kills them.
 
 Examples:
   clusterkit queue worker emails --exec ./send-email

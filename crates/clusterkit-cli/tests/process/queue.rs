@@ -481,6 +481,26 @@ fn a_worker_finishes_its_jobs_after_sighup() {
 }
 
 #[test]
+fn a_second_ctrl_c_ends_a_worker_and_its_hanging_command() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({}));
+    let args = ["queue", "worker", "q", "--exec", "echo started >&2; sleep 600", "--url", &plan.http];
+    let (mut output, writer) = std::io::pipe().expect("a pipe");
+    let mut worker =
+        Running::start_with(clusterkit(&args), home.path(), "worker", |command| _ = command.stdout(writer));
+    for awaited in ["started", "press Ctrl-C again"] {
+        eventually(awaited, || worker.stderr().contains(awaited).then_some(()));
+        signal(worker.pid(), Signal::INT);
+    }
+    assert_eq!(worker.wait().code(), Some(130), "{}", worker.stderr());
+    // The pipe ends once all processes of the command have ended.
+    let reader = std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
+    eventually("the end of the command", || reader.is_finished().then_some(()));
+    assert_eq!(fine(&plan.http, "GET", "/v1/queues/q", &Value::Null)["totals"]["acked"], 0);
+}
+
+#[test]
 fn a_worker_acknowledges_a_job_whose_input_a_background_process_keeps_open() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

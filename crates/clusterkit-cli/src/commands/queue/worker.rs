@@ -9,6 +9,7 @@ use clusterkit_client::{Client, Job, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
@@ -22,6 +23,7 @@ use crate::terminal::Signals;
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     clusterkit_server::logging::start_warnings().map_err(Failure::Runtime)?;
     let mut signals = Signals::listen_for_stop().map_err(Failure::Runtime)?;
+    let mut interrupts = Signals::listen([SignalKind::interrupt()]).map_err(Failure::Runtime)?;
     // Without a shell, every job would lose an attempt.
     Command::new("sh").args(["-c", ":"]).status().await.map_err(Failure::Shell)?;
     let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;
@@ -34,12 +36,31 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     let concurrency = within_file_limit(options.concurrency);
     let settings = WorkerOptions::default().concurrency(concurrency.into()).visibility(options.visibility.0);
     let (errors, mut first_error) = mpsc::channel(1);
-    let spawner = Spawner { running: Arc::default(), errors };
+    let commands = TaskTracker::new();
+    let spawner = Spawner { running: Arc::new(Mutex::new(commands.clone())), errors };
     let handler = move |job| run(options.exec.clone(), options.queue.to_string(), job, spawner.clone());
     let mut spawn_error = None;
     let stopped = async { spawn_error = signals.unless_received(first_error.recv()).await.flatten() };
-    queue.worker(settings, handler).run_until(stopped).await.map_err(Failure::Load)?;
-    spawn_error.map_or(Ok(()), |error| Err(Failure::Shell(error)))
+    tokio::select! {
+        outcome = queue.worker(settings, handler).run_until(stopped) => {
+            outcome.map_err(Failure::Load)?;
+            return spawn_error.map_or(Ok(()), |error| Err(Failure::Shell(error)));
+        }
+        () = second_interrupt(&mut interrupts, &commands) => {}
+    }
+    // The cancelled tasks kill their commands, which the exit of this process wouldn't.
+    commands.close();
+    commands.wait().await;
+    Err(Failure::Interrupted)
+}
+
+/// Waits for the second Ctrl-C. Other signals don't count, because supervisors and closing terminals may send them twice.
+async fn second_interrupt(interrupts: &mut Signals, commands: &TaskTracker) {
+    interrupts.next().await;
+    if !commands.is_empty() {
+        tracing::warn!("waiting for the running commands; press Ctrl-C again to kill them");
+    }
+    interrupts.next().await;
 }
 
 /// Raises the limit of open files for `wanted` concurrent jobs, and returns how many jobs the limit allows. A further job
