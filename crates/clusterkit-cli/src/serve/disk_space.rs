@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use clusterkit_server::logging;
 use rustix::fs::statvfs;
+use sd_notify::NotifyState;
 
 use super::stop::StopRequests;
+use super::systemd;
 use crate::config::Config;
 use crate::failure::{Failure, Result, is_out_of_space};
 
@@ -38,6 +40,9 @@ pub(super) async fn restart_if_full(
         outcome => return outcome,
     };
     tracing::error!(error = %failure, "the node has stopped because its disk is full; delete other files from the disk, and the node restarts by itself unless it is asked to stop");
+    // The boot of the machine must not wait for free space.
+    systemd::notify(NotifyState::Status("waiting for free disk space"));
+    systemd::notify(NotifyState::Ready);
     // `exec` discards the signals that were caught, so nothing may wait after the last check for a stop request.
     tokio::select! {
         biased;

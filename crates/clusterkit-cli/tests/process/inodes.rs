@@ -1,6 +1,7 @@
 //! A node whose disk has free space, but no free inodes.
 
 use std::fs::{self, File};
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -30,17 +31,36 @@ fn others_of(node: &Running, home: &Path) -> PathBuf {
     format!("/proc/{}/root{}/others", node.pid(), home.display()).into()
 }
 
+/// Returns the command of a node whose disk has no inodes left at its start. `variables` have the form `NAME=value`.
+fn without_inodes(home: &Path, variables: &[String]) -> Command {
+    let mut command = with_few_inodes(home);
+    let use_up_inodes =
+        format!(r#"mkdir "$0/others"; seq -f "$0/others/%g" {INODES} | xargs touch; exec "$@""#);
+    command.args(variables).args(["sh", "-c", &use_up_inodes]).arg(home);
+    command.arg(env!("CARGO_BIN_EXE_clusterkit")).args(NodePlan::new(home, "a", &[]).args());
+    command
+}
+
+#[test]
+fn a_boot_does_not_wait_for_free_disk_space() {
+    let [home, sockets] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    if !can_mount(home.path()) {
+        return;
+    }
+    let path = sockets.path().join("notify");
+    let systemd = UnixDatagram::bind(&path).expect("a socket");
+    let command = without_inodes(home.path(), &[format!("NOTIFY_SOCKET={}", path.display())]);
+    let _node = Running::start(command, home.path(), "a");
+    crate::serve::receive(&systemd, &["STATUS=waiting for free disk space", "READY=1"]);
+}
+
 #[test]
 fn sigterm_is_not_lost_while_a_blocked_log_delays_the_restart() {
     let home = tempfile::tempdir().expect("a directory");
     if !can_mount(home.path()) {
         return;
     }
-    let (plan, mut command) = (NodePlan::new(home.path(), "a", &[]), with_few_inodes(home.path()));
-    let use_up_inodes =
-        format!(r#"mkdir "$0/others"; seq -f "$0/others/%g" {INODES} | xargs touch; exec "$@""#);
-    command.args(["sh", "-c", &use_up_inodes]).arg(home.path());
-    command.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let command = without_inodes(home.path(), &[]);
     let (mut node, _reader) = blocked_after(command, home.path(), "waiting for free disk space");
 
     fs::remove_dir_all(others_of(&node, home.path())).expect("removed");

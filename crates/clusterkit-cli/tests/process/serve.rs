@@ -180,7 +180,7 @@ fn start_under_systemd(home: &Path, plan: &NodePlan) -> (Running, UnixDatagram) 
 }
 
 /// Waits until these messages have arrived, in any order.
-fn receive(systemd: &UnixDatagram, messages: &[&str]) {
+pub(crate) fn receive(systemd: &UnixDatagram, messages: &[&str]) {
     let mut missing = messages.to_vec();
     eventually(&messages.join(", "), || {
         let message = receive_datagram(systemd);
