@@ -63,10 +63,10 @@ def probe(url):
         raise
 
 
-def render(*values):
+def render(*values, release="kv", namespace="shop"):
     """Returns the objects of the chart, after checking them against the schema of Kubernetes."""
     options = [word for value in ("tokenSecret=token", *values) for word in ("--set-json" if '"' in value else "--set", value)]
-    objects = [found for found in yaml.safe_load_all(run(HELM, "template", "kv", CHART, "-n", "shop", *options)) if found]
+    objects = [found for found in yaml.safe_load_all(run(HELM, "template", release, CHART, "-n", namespace, *options)) if found]
     run(HELM, "lint", "--strict", CHART, *options)
     for found in objects:
         kubernetes_validate.validate(found, KUBERNETES_VERSION, strict=True)
@@ -149,6 +149,39 @@ class Files(Case):
         self.assertRaisesRegex(AssertionError, "no effect", render, "settings.data_dir=/mnt")
         (container,) = render("listenHost=[::]")["StatefulSet"]["spec"]["template"]["spec"]["containers"]
         self.assertIn({"name": "CK_HTTP_ADDR", "value": "[::]:8080"}, container["env"])
+
+    @unittest.skipUnless(HELM, "Helm is not installed")
+    def test_the_chart_refuses_values_that_would_be_misread(self):
+        for value in "replicas=", "replicas=null", "replicas=three", "replicas=-1":
+            self.assertRaisesRegex(AssertionError, "replicas must be", render, value, "previousReplicas=3")
+        self.assertRaisesRegex(AssertionError, "quote image.tag", render, 'image={"tag":1.10}')
+        self.assertRaisesRegex(AssertionError, "shorter name", render, release="k" * 53)
+        (container,) = render("image.tag=20270109")["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+        self.assertEqual(container["image"], "clusterkit:20270109")
+
+    @unittest.skipUnless(HELM, "Helm is not installed")
+    def test_long_names_give_valid_and_distinct_cluster_names(self):
+        def cluster_name(namespace):
+            return yaml.safe_load(render(namespace=namespace)["ConfigMap"]["data"]["clusterkit.yaml"])["cluster_name"]
+
+        self.assertEqual(cluster_name("n" * 61), "kv." + "n" * 61)
+        names = {cluster_name("n" * length) for length in (62, 63)}
+        self.assertEqual([len(name) for name in names], [64, 64])
+
+    @unittest.skipUnless(HELM, "Helm is not installed")
+    def test_jobs_meet_resource_quotas_and_the_node_affinity(self):
+        term = {"matchExpressions": [{"key": "kubernetes.io/arch", "operator": "In", "values": ["arm64"]}]}
+        affinity = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}
+        for values in ["previousReplicas=4"], ["replicas=0", "recover.pod=kv-0"]:
+            pod = render(f"affinity={json.dumps(affinity)}", *values)["Job"]["spec"]["template"]["spec"]
+            self.assertEqual(pod.get("affinity"), affinity)
+            for container in pod["containers"] + pod.get("initContainers", []):
+                self.assertIn("limits", container.get("resources", {}))
+
+    @unittest.skipUnless(HELM, "Helm is not installed")
+    def test_the_grace_period_covers_the_wait_and_the_stop(self):
+        for values, seconds in ([], 165), (["stopSeconds=400"], 520), (["stopSeconds=null"], 165):
+            self.assertEqual(render(*values)["StatefulSet"]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"], seconds)
 
 
 @needs_debian

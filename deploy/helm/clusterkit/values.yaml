@@ -47,6 +47,9 @@ listenHost: 0.0.0.0
 # Before a pod stops, it waits at most this long until no partition depends on it.
 stopWaitSeconds: 120
 
+# Further time for the stop itself, before the pod is killed. Keep it above the sum of the settings shutdown_delay and grace.
+stopSeconds: 45
+
 storage:
   size: 20Gi
   # Default: the default storage class.

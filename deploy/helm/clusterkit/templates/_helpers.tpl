@@ -15,6 +15,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
 {{- define "clusterkit.container" -}}
+{{- if kindIs "float64" .Values.image.tag }}
+{{- fail "quote image.tag, because YAML reads it as a number and may change it, such as 1.10 to 1.1" }}
+{{- end -}}
 image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -36,6 +39,22 @@ securityContext:
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{/* Jobs run on the same kind of machine as the nodes, but may share a machine with a node. */}}
+{{- define "clusterkit.jobPod" -}}
+{{ include "clusterkit.pod" . }}
+affinity: {{ pick (.Values.affinity | default dict) "nodeAffinity" | toJson }}
+restartPolicy: Never
+{{- end }}
+
+{{/* A container that runs a command with the token. A quota of the namespace may require its resources. */}}
+{{- define "clusterkit.commandContainer" -}}
+{{ include "clusterkit.container" . }}
+resources:
+  requests: { cpu: 100m, memory: 256Mi }
+  limits: { cpu: 500m, memory: 256Mi }
+volumeMounts: [{ name: token, mountPath: /etc/clusterkit/token, readOnly: true }]
 {{- end }}
 
 {{- define "clusterkit.tokenVolume" -}}

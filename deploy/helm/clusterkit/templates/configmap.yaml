@@ -3,14 +3,17 @@
 {{- range until (int .Values.replicas) }}
 {{- $seeds = append $seeds (printf "%s-%d.%s:7000" $name . (include "clusterkit.domain" $)) }}
 {{- end }}
-{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $clusterName := printf "%s.%s" $name .Release.Namespace }}
+{{- if gt (len $clusterName) 64 }}
+{{- $clusterName = printf "%s-%s" (trunc 55 $clusterName) (sha256sum $clusterName | trunc 8) }}
+{{- end }}
 {{- $hosts := list }}
 {{- range list $name (printf "%s-nodes" $name) }}
 {{- $host := printf "%s.%s" . $.Release.Namespace }}
 {{- $hosts = concat $hosts (list . $host (printf "%s.svc" $host) (printf "%s.svc.%s" $host $.Values.clusterDomain)) }}
 {{- end }}
 {{- /* A service mesh or a forwarded port would make other clients look local. */}}
-{{- $settings := dict "cluster_name" $service "expect" (int .Values.replicas) "seeds" $seeds "trust_local" false }}
+{{- $settings := dict "cluster_name" $clusterName "expect" (int .Values.replicas) "seeds" $seeds "trust_local" false }}
 {{- $_ := set $settings "join_token_file" "/etc/clusterkit/token/token" }}
 {{- $_ := set $settings "allowed_hosts" (concat $hosts .Values.tls.hosts) }}
 {{- if .Values.tls.publicSecret }}

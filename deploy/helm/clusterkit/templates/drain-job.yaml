@@ -23,23 +23,20 @@ spec:
   backoffLimit: 2
   template:
     spec:
-      {{- include "clusterkit.pod" . | nindent 6 }}
-      restartPolicy: Never
+      {{- include "clusterkit.jobPod" . | nindent 6 }}
       initContainers:
         {{- /* The second round finds nodes that have joined during the first. */}}
         {{- range $round := list "drain" "confirm" }}
         {{- range untilStep $after $before 1 | toJson | fromJsonArray | reverse }}
         - name: {{ $round }}-{{ . }}
-          {{- include "clusterkit.container" $ | nindent 10 }}
+          {{- include "clusterkit.commandContainer" $ | nindent 10 }}
           args: {{ concat (list "node" "drain" (printf "%s-%v" $.Release.Name .) "--ignore-not-found") $options | toJson }}
-          volumeMounts: [{ name: token, mountPath: /etc/clusterkit/token, readOnly: true }]
         {{- end }}
         {{- end }}
       containers:
         - name: list
-          {{- include "clusterkit.container" . | nindent 10 }}
+          {{- include "clusterkit.commandContainer" . | nindent 10 }}
           args: {{ concat (list "node" "list") $options | toJson }}
-          volumeMounts: [{ name: token, mountPath: /etc/clusterkit/token, readOnly: true }]
       volumes:
         {{- include "clusterkit.tokenVolume" . | nindent 8 }}
 {{- end }}

@@ -19,8 +19,7 @@ spec:
   backoffLimit: 0
   template:
     spec:
-      {{- include "clusterkit.pod" $ | nindent 6 }}
-      restartPolicy: Never
+      {{- include "clusterkit.jobPod" $ | nindent 6 }}
       containers:
         - name: recover
           {{- include "clusterkit.container" $ | nindent 10 }}

@@ -1,3 +1,11 @@
+{{- /* Kubernetes takes an empty value for 1, which would remove the other nodes without a drain. */}}
+{{- if not (regexMatch "^(0|[1-9][0-9]*)$" (toString .Values.replicas)) }}
+{{- fail "replicas must be a number of nodes, such as 3" }}
+{{- end }}
+{{- /* Kubernetes appends 11 characters to the name, for a label of at most 63. */}}
+{{- if gt (len .Release.Name) 52 }}
+{{- fail "the name of the release has more than 52 characters; choose a shorter name" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,7 +26,7 @@ spec:
         checksum/settings: {{ list .Values.settings .Values.tls | toJson | sha256sum | quote }}
     spec:
       {{- include "clusterkit.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 45 }}
+      terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds (.Values.stopSeconds | default 45) }}
       affinity:
         {{- if .Values.affinity }}
         {{- toYaml .Values.affinity | nindent 8 }}
