@@ -1,9 +1,9 @@
 //! `clusterkit node ...`
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clusterkit_api::cluster::{Changed, Node, StopCheck};
-use clusterkit_client::{Admin, Error};
+use clusterkit_client::Error;
 
 use super::{admin, drain, poll_until, print, status, table};
 use crate::cli::{self, NodeName, Output, Remote, RemoteCommand};
@@ -45,27 +45,35 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
             print(output, &changed, |_| format!("{node} is removed"))
         }
         cli::Node::StopCheck { node, wait } => {
+            let deadline = Instant::now() + wait.map_or_default(|Span(wait)| wait);
             let node = match node {
                 Some(node) => node.clone(),
-                None => admin.status().await?.node,
+                None => repeat_until(deadline, || admin.status(), |_| true).await?.node,
             };
-            let check = stop_check(&admin, &node, wait.map_or_default(|Span(wait)| wait)).await?;
+            let check = repeat_until(deadline, || admin.stop_check(&node), |check| check.safe).await?;
             print(output, &check, |check| verdict(&node, check))?;
             if check.safe { Ok(()) } else { Err(Failure::Negative(EXIT_FAILED)) }
         }
     }
 }
 
-/// Repeats the check until the node can be stopped, or `patience` is over.
-async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<StopCheck> {
-    let deadline = Instant::now() + patience;
-    let first = admin.stop_check(node).await?;
-    let is_final = |response: &Result<StopCheck, Error>| match response {
-        Ok(check) => check.safe,
+/// Repeats a request until its response is wanted, or until `deadline`. Fails at once if the node doesn't respond to the first
+/// request, so that Kubernetes can replace a pod that hangs.
+async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
+    deadline: Instant,
+    request: impl Fn() -> F,
+    is_wanted: impl Fn(&T) -> bool,
+) -> Result<T, Error> {
+    let first = request().await;
+    if first.as_ref().is_err_and(is_unreachable) {
+        return first;
+    }
+    let is_final = |response: &Result<T, Error>| match response {
+        Ok(response) => is_wanted(response),
         // A temporary error must not end the wait: Kubernetes stops the pod even if this command fails.
         Err(error) => !is_unreachable(error) && !error.is_retryable(),
     };
-    Ok(poll_until(deadline, Ok(first), || admin.stop_check(node), is_final).await?)
+    poll_until(deadline, first, request, is_final).await
 }
 
 /// Prints the name of the node, followed by `now` if the request has changed something, and by `before` otherwise.

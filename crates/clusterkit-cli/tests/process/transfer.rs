@@ -478,6 +478,21 @@ fn a_stop_check_keeps_waiting_after_a_failed_request() {
     assert_eq!(checked.code, Some(0), "{checked:?}");
 }
 
+#[test]
+fn a_stop_check_waits_for_a_busy_node_but_not_for_a_silent_one() {
+    let busy = || (503, json!({"code": "too_busy", "retryable": true}));
+    let status = || (200, json!(Status { node: "node-1".into(), ..Status::default() }));
+    let safe = || (200, json!(StopCheck { safe: true, ..StopCheck::default() }));
+    for (responses, code) in [
+        (vec![busy(), status(), safe()], 0),
+        (vec![status(), busy(), safe()], 0),
+        (vec![status(), (0, Value::Null)], 3),
+    ] {
+        let checked = run_at_scripted_node("node stop-check --wait 1m", responses);
+        assert_eq!(checked.code, Some(code), "{checked:?}");
+    }
+}
+
 /// A command that waited for the second request would report its timeout, with exit code 3.
 #[test]
 fn a_wait_does_not_outlast_its_timeout_at_a_node_that_hangs() {
