@@ -15,8 +15,8 @@ use serde::Deserialize;
 use crate::disk::FileSystem;
 use crate::failure::Failure;
 use crate::http::{self, Request};
-use crate::limits::{HEAL_TIMEOUT, POLL_INTERVAL, STATUS_TIMEOUT};
-use crate::usage;
+use crate::limits::{COPIES_MAX, HEAL_TIMEOUT, POLL_INTERVAL, STATUS_TIMEOUT};
+use crate::{system, usage};
 
 /// First port for the nodes. The range is below the ports that operating systems assign to outgoing
 /// connections.
@@ -24,8 +24,6 @@ const PORT_FIRST: u16 = 20_000;
 const PORT_COUNT: u16 = 12_000;
 /// Distance between the first ports of runs with consecutive process ids.
 const PORTS_PER_RUN: u32 = 50;
-/// Maximum number of replicas of a partition. A smaller cluster has one on each node.
-const COPIES_MAX: usize = 3;
 /// Size of the end of a log that is searched for the last message, in bytes.
 const LAST_OUTPUT_BYTES: usize = 2_000;
 /// Line in a node's log that separates the output of its processes.
@@ -171,10 +169,13 @@ impl Cluster {
     }
 
     /// Returns the command that starts a node. The node ends with this process, which holds the other end
-    /// of its standard input.
+    /// of its standard input. A suspended node can't read its input, so `setpriv` also has the kernel kill the
+    /// node when the calling thread ends.
     fn command(&self, index: usize) -> Command {
         let config = &self.configs[index];
-        let mut words = config.command_prefix.clone();
+        let killer = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned);
+        let mut words = if system::has("setpriv") { killer.to_vec() } else { Vec::new() };
+        words.extend_from_slice(&config.command_prefix);
         words.push(self.binary.display().to_string());
         let mut command = Command::new(&words[0]);
         let settings = std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CK_"));
@@ -225,6 +226,18 @@ impl Cluster {
 
     fn pid(&self, index: usize) -> Option<u32> {
         self.nodes[index].as_ref().map(Child::id)
+    }
+
+    /// Returns true if all running nodes have mapped a file of this name into their memory.
+    pub(crate) fn have_all_mapped(&self, name: &str) -> Result<bool, Failure> {
+        for child in self.nodes.iter().flatten() {
+            // A process that has ended has no mappings.
+            let maps = fs::read_to_string(format!("/proc/{}/maps", child.id()))?;
+            if !maps.is_empty() && !maps.contains(name) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns true if the process of a node has ended, and removes it.
@@ -470,6 +483,39 @@ mod tests {
             config.command_prefix = ["sh", "-c", &format!("echo '{words}'")].map(str::to_owned).to_vec();
         }
         cluster
+    }
+
+    /// Returns a cluster of one node that has started and then suspended itself.
+    #[cfg(target_os = "linux")]
+    fn suspended(home: &Path) -> Cluster {
+        let mut cluster = Cluster::plan(Path::new("none"), home, 1, 1).expect("planned");
+        let script = "echo started; kill -STOP $$";
+        cluster.configs[0].command_prefix = ["sh", "-c", script].map(str::to_owned).to_vec();
+        cluster.start(0).expect("started");
+        let begun = Instant::now();
+        while cluster.last_output(0) != "started" {
+            assert!(begun.elapsed() < HEAL_TIMEOUT, "{}", cluster.last_output(0));
+            thread::yield_now();
+        }
+        cluster
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_suspended_node_ends_with_its_parent() {
+        let home = tempfile::tempdir().expect("a folder");
+        let mut cluster =
+            thread::scope(|scope| scope.spawn(|| suspended(home.path())).join()).expect("no panic");
+        assert!(cluster.wait_until_ended(0, HEAL_TIMEOUT).expect("waited for"));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_library_that_a_node_has_not_loaded_is_noticed() {
+        let home = tempfile::tempdir().expect("a folder");
+        let cluster = suspended(home.path());
+        let is_mapped = |name| cluster.have_all_mapped(name).expect("the mappings");
+        assert_eq!((is_mapped("[stack]"), is_mapped("clock.so")), (true, false));
     }
 
     #[test]

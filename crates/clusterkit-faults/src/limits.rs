@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Maximum number of nodes. Each is a process on this machine.
 pub(crate) const NODES_MAX: u32 = 9;
+/// Maximum number of replicas of a partition. A smaller cluster has one on each node.
+pub(crate) const COPIES_MAX: usize = 3;
 /// Maximum time for a cluster to recover after all faults have been lifted.
 pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time until nodes are idle after the load has ended and all replicas are in sync. Until then they

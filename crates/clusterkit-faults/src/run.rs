@@ -110,10 +110,10 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     {
         report.set_worse_verdict(Verdict::Invalid, why);
     }
+    let checked = settled.and_then(|()| check_idle_nodes(&mut cluster, report));
     for alarm in cluster.alarms(plan.kind.damages_files()) {
         report.set_worse_verdict(Verdict::Failed, alarm);
     }
-    let checked = settled.and_then(|()| check_idle_cpu(&cluster, report));
     if checked.is_ok() {
         check_throughput(plan.floor, report);
     }
@@ -148,7 +148,10 @@ fn inject(
             return Err(failure);
         }
         report.fault_count += 1;
+        let (lifted, gap_max) = (Instant::now(), fault.write_gap_max(context.cluster.configs.len()));
         thread::sleep(context.random.duration(&timing.pause_range));
+        // Most faults and their pauses are shorter than the limit, so a gap that is still open can't be judged yet.
+        context.traffic.wait_for_writes(lifted, gap_max.unwrap_or_default());
         let WriteGap { length, age } = context.traffic.take_gap();
         let gap = length.as_secs_f64();
         context
@@ -158,8 +161,7 @@ fn inject(
         let is_own = age.as_secs_f64() <= begun.elapsed().as_secs_f64() + 1.0;
         cause = cause.filter(|_| !is_own).or(fault.variant());
         report.note_gap(cause, gap);
-        let longest = fault.write_gap_max(context.cluster.configs.len()).filter(|_| is_own);
-        if let Some(longest) = longest.filter(|longest| gap > longest.as_secs_f64()) {
+        if let Some(longest) = gap_max.filter(|longest| is_own && length > *longest) {
             let what = fault.variant().map_or_default(|shape| format!(" ({shape})"));
             let reason = format!(
                 "no failover within {longest:?}: a partition acknowledged no write for {gap:.1} s{what}"
@@ -182,8 +184,8 @@ fn settle(
     report.healed_seconds = cluster.wait_until_recovered()?.as_secs_f64();
     fault_log.record("all replicas are in sync");
     recorded.check_ledger(report.fault.damages_files(), sum)?;
-    if report.fault.damages_files() && sum.copies == 0 {
-        report.set_worse_verdict(Verdict::Invalid, "no node could be asked for its own replicas");
+    if recorded.has_idle_client() {
+        report.set_worse_verdict(Verdict::Invalid, "a client of the ledger has no acknowledged write");
     }
     Ok(())
 }
@@ -191,6 +193,10 @@ fn settle(
 /// Reports the comparison with the ledger, and the violations that clients and faults have noted.
 fn check_findings(mut sum: LedgerResult, traffic: &LoadState, report: &mut Report) {
     sum.findings.extend(traffic.take_findings());
+    // Clients use their sessions all the time, so only a jump of the clocks can let a session expire.
+    if sum.expired_sessions > 0 && !matches!(report.fault, FaultKind::Clock | FaultKind::Mixture) {
+        sum.findings.add(format!("{} sessions expired while they were in use", sum.expired_sessions));
+    }
     report.copies = sum.copies;
     report.acknowledged = sum.acknowledged;
     report.refused = sum.refused;
@@ -228,11 +234,12 @@ fn check_histories(operations: Vec<Operation>, report: &mut Report) -> Option<Re
     Some(history)
 }
 
-/// Checks that nodes without load use little CPU.
-fn check_idle_cpu(cluster: &Cluster, report: &mut Report) -> Result<(), Failure> {
+/// Checks that the nodes have survived the final reads, and use little CPU without load.
+fn check_idle_nodes(cluster: &mut Cluster, report: &mut Report) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
         report.idle_percent = cluster.busiest(IDLE_MEASURED)?;
+        cluster.check_alive()?;
         if report.idle_percent <= IDLE_PERCENT_MAX {
             return Ok(());
         }
@@ -282,8 +289,30 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_failed_command_does_not_hide_a_finding() {
+    /// A brief fault after which the partition never acknowledges a write again.
+    struct EndlessOutage;
+
+    impl Fault for EndlessOutage {
+        fn timing(&self) -> FaultTiming {
+            FailsTwice(Vec::new()).timing()
+        }
+
+        fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+            context.traffic.end_gap(0);
+            Ok(())
+        }
+
+        fn lift(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
+            Ok(())
+        }
+
+        fn write_gap_max(&self, _: usize) -> Option<Duration> {
+            Some(Duration::from_millis(200))
+        }
+    }
+
+    /// Injects a fault once, into a cluster without processes.
+    fn inject_once(fault: &mut dyn Fault) -> Result<Report, Failure> {
         let home = tempfile::tempdir().expect("a folder");
         let mut context = FaultContext {
             cluster: &mut Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned"),
@@ -291,13 +320,45 @@ mod tests {
             traffic: &LoadState::new(&[], 1),
             fault_log: &mut FaultLog::new(&home.path().join("faults.txt"), false).expect("a file"),
         };
+        let mut report = Report::new(FaultKind::Crash, 1, 1);
+        inject(1, fault, &mut context, &mut report).map(|()| report)
+    }
+
+    #[test]
+    fn an_outage_that_outlasts_its_fault_fails_the_run() {
+        let report = inject_once(&mut EndlessOutage).expect("a report");
+        assert_eq!(report.verdict, Verdict::Failed);
+        assert!(report.notes[0].starts_with("no failover within 200ms"), "{:?}", report.notes);
+    }
+
+    #[test]
+    fn a_node_that_ends_after_the_recovery_fails_the_run() {
+        let home = tempfile::tempdir().expect("a folder");
+        let mut cluster = Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned");
+        cluster.configs[0].command_prefix = vec!["true".to_owned()];
+        cluster.start(0).expect("started");
+        let mut report = Report::new(FaultKind::Crash, 1, 1);
+        let failure = (0..30).find_map(|_| check_idle_nodes(&mut cluster, &mut report).err());
+        assert_matches!(failure, Some(Failure::Ended { .. }));
+    }
+
+    #[test]
+    fn only_wrong_clocks_may_let_a_session_expire() {
+        for (kind, findings) in [(FaultKind::Kill, 1), (FaultKind::Clock, 0)] {
+            let mut report = Report::new(kind, 1, 1);
+            let sum = LedgerResult { expired_sessions: 1, ..LedgerResult::default() };
+            check_findings(sum, &LoadState::new(&[], 1), &mut report);
+            assert_eq!(report.findings, findings, "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_failed_command_does_not_hide_a_finding() {
         let finding = || Failure::Ended { node: "node-1".to_owned(), words: "a panic".to_owned() };
         let command =
             || Failure::Command { command: "umount".to_owned(), stderr_text: "target is busy".to_owned() };
         for failures in [vec![finding(), command()], vec![command(), finding()]] {
-            let mut report = Report::new(FaultKind::Crash, 1, 1);
-            let result = inject(1, &mut FailsTwice(failures), &mut context, &mut report);
-            assert_matches!(result, Err(Failure::Ended { .. }));
+            assert_matches!(inject_once(&mut FailsTwice(failures)), Err(Failure::Ended { .. }));
         }
     }
 }

@@ -144,6 +144,8 @@ impl Cache {
     }
 
     pub(super) fn cut(&mut self, random: &mut Random) -> usize {
+        // The number of blocks depends on timing, and must not change the later choices of a seed.
+        let mut random = random.fork();
         self.behavior = DiskBehavior::Silent;
         let volatile = std::mem::take(&mut self.volatile);
         let (count, kept, tears) = (volatile.len(), random.below(101), random.percent(TEAR_PERCENT));
@@ -207,6 +209,17 @@ mod tests {
             lost += found.iter().filter(|byte| **byte == 0).count();
         }
         assert!(lost > 100 * BLOCK_BYTES && kept > 100 * BLOCK_BYTES, "{lost} {kept}");
+    }
+
+    #[test]
+    fn the_number_of_unflushed_blocks_does_not_change_later_random_choices() {
+        let next_choice = |block_count: usize| {
+            let (mut cache, mut random) = (cache(), Random::new(1));
+            cache.write(0, &vec![1; block_count * BLOCK_BYTES]).expect("written");
+            cache.cut(&mut random);
+            random.next_u64()
+        };
+        assert_eq!(next_choice(1), next_choice(8));
     }
 
     #[test]

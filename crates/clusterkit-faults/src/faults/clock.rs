@@ -19,6 +19,7 @@ use crate::system::{has, run_words};
 use clusterkit_random::Random;
 
 const LIBRARY: &str = include_str!("clock.c");
+const LIBRARY_NAME: &str = "clock.so";
 /// Maximum deviation of a clock's rate, in millionths: 5 %, which the protocol has to tolerate.
 const RATE_MAX: i64 = 50_000;
 const MILLION: i64 = 1_000_000;
@@ -95,7 +96,7 @@ fn pause_leader(context: &mut FaultContext<'_>) -> Result<(), Failure> {
 
 /// Compiles the library in `directory`, and returns the library's path.
 fn compile_library(directory: &Path) -> Result<String, Failure> {
-    let (source, library) = (directory.join("clock.c"), directory.join("clock.so").display().to_string());
+    let (source, library) = (directory.join("clock.c"), directory.join(LIBRARY_NAME).display().to_string());
     fs::write(&source, LIBRARY)?;
     run_words(&["cc", "-std=c23", "-O2", "-shared", "-fPIC", "-o", &library, &source.display().to_string()])?;
     Ok(library)
@@ -124,6 +125,11 @@ impl Fault for Clocks {
 
     /// Each clock gets a random rate. In half of the cases all rates deviate by the maximum.
     fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        // The loader ignores `LD_PRELOAD` for a static binary, and only warns if it can't load the library.
+        if !context.cluster.have_all_mapped(LIBRARY_NAME)? {
+            let reason = "the nodes haven't loaded the library that changes their clocks; use a dynamically linked binary, and a --home without spaces that allows programs to run";
+            return Err(Failure::Lacking(reason.to_owned()));
+        }
         let is_worst = context.random.percent(50);
         for (clock, config) in self.clocks.iter_mut().zip(&context.cluster.configs) {
             let rate = between(context.random, RATE_MAX);

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::client::Client;
 use super::outcome::{self, WriteOutcome};
-use super::{LedgerResult, Pace};
+use super::{LedgerResult, LoadState, Pace};
 use crate::failure::Failure;
 use crate::http::{Request, Response};
 use crate::limits::{HEAL_TIMEOUT, REPEAT_TIMEOUT, REQUEST_TIMEOUT, RETRY_PAUSE};
@@ -22,10 +22,13 @@ pub(super) struct Counter {
     number: u32,
     /// Number of acknowledged increments.
     acknowledged: u64,
-    /// Number of repeated requests.
-    repeated: u64,
     /// Number of increments with an unknown outcome.
     unknown: u64,
+    /// Value that the counter must have, apart from the `undecided` increments.
+    value: u64,
+    /// Number of increments with an unknown outcome since the last valid response.
+    undecided: u64,
+    expired_sessions: u64,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +62,12 @@ pub(super) fn run(mut client: Client, number: u32, mut pace: Pace) -> Counter {
 fn open(client: &mut Client, counter: &Counter) -> Option<String> {
     let target = format!("/v1/kv/sessions?key=c{}&timeout={}ms", counter.number, REQUEST_TIMEOUT.as_millis());
     let answer = client.ask(&Request { method: "POST", target: &target, ..Request::default() });
+    if let Ok(answer) = &answer
+        && !answer.is_ok()
+        && outcome::of_answer(answer) == WriteOutcome::UnexpectedError
+    {
+        client.traffic.find(format!("unexpected response to a request for a session: `{}`", answer.code()));
+    }
     let session = answer.ok().filter(Response::is_ok).and_then(|answer| answer.json::<Session>());
     if session.is_none() {
         thread::sleep(RETRY_PAUSE);
@@ -67,6 +76,11 @@ fn open(client: &mut Client, counter: &Counter) -> Option<String> {
 }
 
 impl Counter {
+    /// Returns true if no increment was acknowledged.
+    pub(super) fn is_idle(&self) -> bool {
+        self.acknowledged == 0
+    }
+
     /// Increments the counter until the session expires or the load ends.
     fn use_session(&mut self, client: &mut Client, pace: &mut Pace, session: &str) {
         for sequence in 1_u64.. {
@@ -75,11 +89,11 @@ impl Counter {
             }
             pace.wait();
             match self.increment(client, &format!("{session}.{sequence}")) {
-                End::At(value) => self.take(client, value),
-                End::SessionOver => {
-                    self.unknown += 1;
-                    return;
+                End::At(value) => {
+                    self.take(&client.traffic, value);
+                    continue;
                 }
+                End::SessionOver => self.expired_sessions += 1,
                 End::Unanswered => {
                     let finding = format!(
                         "an increment of counter {} was not acknowledged within {} s",
@@ -87,15 +101,16 @@ impl Counter {
                         REPEAT_TIMEOUT.as_secs()
                     );
                     client.traffic.find(finding);
-                    self.unknown += 1;
-                    return;
                 }
             }
+            self.unknown += 1;
+            self.undecided += 1;
+            return;
         }
     }
 
     /// Repeats an increment until it is acknowledged.
-    fn increment(&mut self, client: &mut Client, request: &str) -> End {
+    fn increment(&self, client: &mut Client, request: &str) -> End {
         let target = format!("/v1/kv/c{}/incr?timeout={}ms", self.number, REQUEST_TIMEOUT.as_millis());
         let headers = [("ck-request", request)];
         let begun = Instant::now();
@@ -119,26 +134,20 @@ impl Counter {
                 }
                 Ok(_) | Err(_) => {}
             }
-            self.repeated += 1;
             thread::sleep(RETRY_PAUSE);
         }
         End::Unanswered
     }
 
-    /// Compares the returned value with the number of increments.
-    fn take(&mut self, client: &Client, value: i64) {
+    /// Compares the returned value with the number of increments. The value shows the outcome of all earlier increments.
+    fn take(&mut self, traffic: &LoadState, value: i64) {
         self.acknowledged += 1;
-        if !self.may_be(value) {
-            let Self { number, acknowledged, unknown, .. } = self;
-            client.traffic.find(format!(
-                "counter {number} is {value} after {acknowledged} increments and {unknown} unknown ones"
-            ));
+        self.value += 1;
+        let possible = self.value..=self.value + self.undecided;
+        match u64::try_from(value).ok().filter(|value| possible.contains(value)) {
+            Some(value) => (self.value, self.undecided) = (value, 0),
+            None => traffic.find(format!("counter {} is {value} instead of {possible:?}", self.number)),
         }
-    }
-
-    fn may_be(&self, value: i64) -> bool {
-        u64::try_from(value)
-            .is_ok_and(|value| (self.acknowledged..=self.acknowledged + self.unknown).contains(&value))
     }
 }
 
@@ -152,6 +161,7 @@ pub(super) fn check(
         let value = read(client, counter.number)?;
         sum.acknowledged += counter.acknowledged;
         sum.unknown += counter.unknown;
+        sum.expired_sessions += counter.expired_sessions;
         check_outcome(counter, value, sum);
     }
     Ok(())
@@ -159,8 +169,8 @@ pub(super) fn check(
 
 fn check_outcome(counter: &Counter, value: u64, sum: &mut LedgerResult) {
     let Counter { number, acknowledged, unknown, .. } = counter;
-    let (lost, duplicated) =
-        (acknowledged.saturating_sub(value), value.saturating_sub(acknowledged + unknown));
+    let lost = counter.value.saturating_sub(value);
+    let duplicated = value.saturating_sub(counter.value + counter.undecided);
     sum.lost += lost;
     sum.duplicated += duplicated;
     if lost + duplicated > 0 {
@@ -197,15 +207,25 @@ mod tests {
 
     #[test]
     fn lost_and_repeated_increments_are_counted() {
-        let check = |(acknowledged, unknown), value, expect: (u64, u64)| {
+        let check = |(known, undecided), value, expect: (u64, u64)| {
             let mut sum = LedgerResult::default();
-            check_outcome(&Counter { acknowledged, unknown, ..Counter::default() }, value, &mut sum);
-            assert_eq!((sum.lost, sum.duplicated), expect, "{acknowledged} {unknown} {value}");
+            check_outcome(&Counter { value: known, undecided, ..Counter::default() }, value, &mut sum);
+            assert_eq!((sum.lost, sum.duplicated), expect, "{known} {undecided} {value}");
         };
         check((5, 0), 5, (0, 0));
         check((5, 0), 3, (2, 0));
         check((5, 0), 6, (0, 1));
         check((5, 2), 7, (0, 0));
         check((5, 2), 8, (0, 1));
+    }
+
+    #[test]
+    fn an_unknown_outcome_does_not_excuse_a_later_loss_or_repetition() {
+        for (values, findings) in [([1, 2], 0), ([2, 3], 0), ([2, 2], 1), ([1, 3], 1)] {
+            let traffic = LoadState::new(&[], 0);
+            let mut counter = Counter { undecided: 1, ..Counter::default() };
+            values.into_iter().for_each(|value| counter.take(&traffic, value));
+            assert_eq!(traffic.take_findings().count, findings, "{values:?}");
+        }
     }
 }

@@ -58,10 +58,17 @@ impl Gaps {
     }
 
     /// Notes that a write of a partition was acknowledged at the time `now`.
-    fn note(&self, partition: usize, now: u64) {
+    pub(super) fn note(&self, partition: usize, now: u64) {
         let mut gaps = self.partitions[partition].lock().unwrap_or_else(PoisonError::into_inner);
         gaps.extend_to(now);
         gaps.last = Some(now);
+    }
+
+    /// Returns the longest gap that is still open at the time `now`.
+    pub(super) fn open(&self, now: u64) -> Duration {
+        let last = |gaps: &Mutex<PartitionGaps>| gaps.lock().unwrap_or_else(PoisonError::into_inner).last;
+        let oldest = self.partitions.iter().filter_map(last).min();
+        Duration::from_micros(now.saturating_sub(oldest.unwrap_or(now)))
     }
 
     /// Returns the longest gap of all partitions since the last call, including gaps that are still open at
@@ -122,7 +129,7 @@ pub(super) fn run(traffic: &LoadState, partition: usize, key: &str) {
     let mut node = partition % connections.len();
     while !traffic.is_over() {
         if put(&mut connections[node], key).is_some() {
-            traffic.gaps.note(partition, traffic.micros());
+            traffic.end_gap(partition);
             thread::sleep(PAUSE);
         } else {
             node = (node + 1) % connections.len();

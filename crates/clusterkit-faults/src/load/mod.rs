@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use clusterkit_sim::linearizability::Timestamp;
 
 use crate::failure::Failure;
-use crate::limits::{AVOIDED, FINDINGS_MAX};
+use crate::limits::{AVOIDED, FINDINGS_MAX, POLL_INTERVAL};
 use client::Client;
 use clusterkit_random::Random;
 use counters::Counter;
@@ -156,6 +156,18 @@ impl LoadState {
         (self.written.load(Ordering::Relaxed), self.read.load(Ordering::Relaxed))
     }
 
+    /// Notes that a partition has acknowledged a write.
+    pub(crate) fn end_gap(&self, partition: usize) {
+        self.gaps.note(partition, self.micros());
+    }
+
+    /// Waits until each partition has acknowledged a write after `since`, or has had a gap of over `gap_max`.
+    pub(crate) fn wait_for_writes(&self, since: Instant, gap_max: Duration) {
+        while (since.elapsed()..=gap_max).contains(&self.gaps.open(self.micros())) {
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
     /// Returns the longest time without an acknowledged write in any partition since the last call.
     pub(crate) fn take_gap(&self) -> WriteGap {
         self.gaps.take(self.micros())
@@ -230,6 +242,8 @@ pub(crate) struct LedgerResult {
     pub(crate) wrong: u64,
     /// Number of keys that were read correctly from a node's own replica.
     pub(crate) copies: u64,
+    /// Number of sessions that expired while a client used them.
+    pub(crate) expired_sessions: u64,
     pub(crate) findings: Violations,
 }
 
@@ -324,8 +338,13 @@ impl RecordedResponses {
         puts::check(&mut client, &self.puts, sum)?;
         counters::check(&mut client, &self.counters, sum)?;
         if reads_from_replicas {
-            puts::check_copies(&self.traffic, &self.puts, sum);
+            puts::check_copies(&self.traffic, &self.puts, sum)?;
         }
         Ok(())
+    }
+
+    /// Returns true if a client of the ledger has no acknowledged write, so that its checks prove nothing.
+    pub(crate) fn has_idle_client(&self) -> bool {
+        self.puts.iter().any(Puts::is_idle) || self.counters.iter().any(Counter::is_idle)
     }
 }

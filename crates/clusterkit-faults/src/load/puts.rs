@@ -2,6 +2,7 @@
 //! received.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
@@ -12,13 +13,13 @@ use super::outcome::{self, WriteOutcome};
 use super::{LedgerResult, LoadState, Pace};
 use crate::failure::Failure;
 use crate::http::{Connection, Request, RequestError, Response};
-use crate::limits::{ANSWER_TIMEOUT, HEAL_TIMEOUT, PAGE_KEYS, REQUEST_TIMEOUT, RETRY_PAUSE};
+use crate::limits::{ANSWER_TIMEOUT, COPIES_MAX, HEAL_TIMEOUT, PAGE_KEYS, REQUEST_TIMEOUT, RETRY_PAUSE};
 
 /// Number of puts in a batch.
 pub(super) const BATCH: u32 = 20;
 /// Number of keys per client that are read from each node's own replicas.
 const COPIES_PER_WRITER: usize = 100;
-/// Maximum number of attempts to read a page.
+/// Maximum number of attempts to read a page, or the replicas of a key.
 const TRIES_MAX: u32 = 100;
 
 /// The outcome of a put, as far as the client knows.
@@ -95,6 +96,11 @@ pub(super) fn run(mut client: Client, writer: u32, mut pace: Pace) -> Puts {
 }
 
 impl Puts {
+    /// Returns true if no put was acknowledged.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.puts.iter().any(|put| matches!(put, Put::Acknowledged { .. }))
+    }
+
     fn next_batch(&self) -> String {
         let first = self.puts.len();
         let put = |number: usize| {
@@ -155,33 +161,47 @@ pub(super) fn check(client: &mut Client, all: &[Puts], sum: &mut LedgerResult) -
     Ok(())
 }
 
-/// Reads some acknowledged keys from each node's own replicas.
-pub(super) fn check_copies(traffic: &LoadState, all: &[Puts], sum: &mut LedgerResult) {
-    let headers = [("ck-route", "direct")];
-    for node in &traffic.nodes {
-        let mut connection = Connection::new(node.addr);
-        for puts in all {
-            let every = puts.puts.len().div_ceil(COPIES_PER_WRITER).max(1);
-            let looked = puts.puts.iter().enumerate().step_by(every);
-            for (number, _) in looked.filter(|(_, put)| matches!(put, Put::Acknowledged { .. })) {
-                let key = format!("p{}.{number}", puts.writer);
-                let target = format!("/v1/kv/{key}?read=any");
-                let answer =
-                    connection.ask(&Request { headers: &headers, ..Request::get(&target) }, ANSWER_TIMEOUT);
-                match answer {
-                    Ok(answer) if answer.is_ok() && answer.body == key.as_bytes() => sum.copies += 1,
-                    Ok(answer) if answer.is_ok() || answer.status == 404 => {
-                        let found = String::from_utf8_lossy(&answer.body).into_owned();
-                        let finding =
-                            format!("{} returns `{found}` for the acknowledged key {key}", node.addr);
-                        sum.findings.add(finding);
-                    }
-                    // The node has no replica of the partition.
-                    Ok(_) | Err(_) => {}
+/// Reads some acknowledged keys from each of their replicas.
+pub(super) fn check_copies(traffic: &LoadState, all: &[Puts], sum: &mut LedgerResult) -> Result<(), Failure> {
+    let mut connections: Vec<_> = traffic.nodes.iter().map(|node| Connection::new(node.addr)).collect();
+    for puts in all {
+        let every = puts.puts.len().div_ceil(COPIES_PER_WRITER).max(1);
+        let looked = puts.puts.iter().enumerate().step_by(every);
+        for (number, _) in looked.filter(|(_, put)| matches!(put, Put::Acknowledged { .. })) {
+            let key = format!("p{}.{number}", puts.writer);
+            for (node, answer) in read_copies(&mut connections, &key)? {
+                if answer.is_ok() && answer.body == key.as_bytes() {
+                    sum.copies += 1;
+                } else {
+                    let (addr, found) = (traffic.nodes[node].addr, String::from_utf8_lossy(&answer.body));
+                    sum.findings.add(format!("{addr} returns `{found}` for the acknowledged key {key}"));
                 }
             }
         }
     }
+    Ok(())
+}
+
+/// Returns the responses of all replicas of a key, by node. Asks again while a replica is missing, because it may be moving.
+fn read_copies(connections: &mut [Connection], key: &str) -> Result<Vec<(usize, Response)>, Failure> {
+    let (target, headers) = (format!("/v1/kv/{key}?read=any"), [("ck-route", "direct")]);
+    let request = Request { headers: &headers, ..Request::get(&target) };
+    let (begun, mut last) = (Instant::now(), String::new());
+    for _ in 0..TRIES_MAX {
+        let (mut copies, mut errors) = (Vec::new(), Vec::new());
+        for (node, connection) in connections.iter_mut().enumerate() {
+            match connection.ask(&request, ANSWER_TIMEOUT) {
+                Ok(answer) if answer.is_ok() || answer.status == 404 => copies.push((node, answer)),
+                other => errors.push((node + 1, other.map(|answer| answer.code()))),
+            }
+        }
+        if copies.len() >= connections.len().min(COPIES_MAX) {
+            return Ok(copies);
+        }
+        last = format!("the errors for {key}, by node, are {errors:?}");
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    Err(Failure::Waited { wanted: "all replicas of a key to respond", waited: begun.elapsed(), last })
 }
 
 fn check_outcome(key: &str, put: Put, found: Option<&Found>, sum: &mut LedgerResult) {
@@ -234,7 +254,21 @@ fn page(client: &mut Client, cursor: &str) -> Result<Page, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+    use std::net::TcpListener;
+
     use super::*;
+    use crate::proof::store::{Mistake, Store};
+
+    #[test]
+    fn every_replica_has_to_respond() {
+        let store = Store::start(Mistake::None).expect("a store");
+        let closed = TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port");
+        let all = [Puts { writer: 0, puts: vec![Put::Acknowledged { version: 1 }] }];
+        let check = |addrs: &[_]| check_copies(&LoadState::new(addrs, 0), &all, &mut LedgerResult::default());
+        assert_matches!(check(&[store.addr(), store.addr(), closed]), Err(Failure::Waited { .. }));
+        assert_matches!(check(&[store.addr(), store.addr(), closed, store.addr()]), Ok(()));
+    }
 
     #[test]
     fn lost_repeated_refused_and_wrong_writes_are_counted() {

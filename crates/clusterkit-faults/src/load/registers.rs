@@ -141,9 +141,9 @@ impl Registers {
         if let Some(absurd) = unexpected_response(&input, answer.as_ref()) {
             self.client.traffic.find(absurd);
         }
-        if matches!(outcome, Outcome::Known { .. }) {
-            match input {
-                RegisterInput::Read => self.client.note_read(),
+        if let Outcome::Known { output, .. } = &outcome {
+            match output {
+                RegisterOutput::Value(_) | RegisterOutput::Kept => self.client.note_read(),
                 _ => self.client.note_written(1),
             }
         }

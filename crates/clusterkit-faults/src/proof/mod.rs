@@ -2,7 +2,7 @@
 //! purpose.
 
 mod histories;
-mod store;
+pub(crate) mod store;
 
 use std::fmt;
 use std::time::{Duration, Instant};

@@ -17,7 +17,7 @@ const LEDGER: char = 'p';
 
 /// A mistake of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mistake {
+pub(crate) enum Mistake {
     /// A conditional write is executed although its condition is false.
     BlindSwap,
     /// A write is executed twice, the second time after other writes.
@@ -82,7 +82,7 @@ impl fmt::Display for Mistake {
 }
 
 /// A store in memory that makes mistakes.
-pub(super) struct Store {
+pub(crate) struct Store {
     addr: SocketAddr,
     shared: Arc<Shared>,
 }
@@ -124,7 +124,7 @@ struct Asked {
 type RawResponse = (u16, Option<u64>, String);
 
 impl Store {
-    pub(super) fn start(mistake: Mistake) -> io::Result<Self> {
+    pub(crate) fn start(mistake: Mistake) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let (behaves, chances, planted) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
         let shared = Arc::new(Shared { mistake, behaves, chances, planted, state: Mutex::default() });
@@ -139,7 +139,7 @@ impl Store {
         Ok(Self { addr, shared })
     }
 
-    pub(super) fn addr(&self) -> SocketAddr {
+    pub(crate) fn addr(&self) -> SocketAddr {
         self.addr
     }
 
