@@ -611,9 +611,11 @@ impl Round<'_> {
         plan.leader_moves.retain(|planned| records[planned.partition.index()].transfer_target.is_none());
         plan.leader_moves.truncate(self.transfers_left() as usize);
         for (rank, planned) in (0..).zip(plan.moves) {
-            let may_begin =
-                rank < moves_left && (self.facts.settled || planned.reason != MoveReason::Balance);
-            if may_begin || planned.reason == MoveReason::Unblock {
+            let may_begin = match planned.reason {
+                MoveReason::Unblock => !self.awaits_restarted_members(planned.partition),
+                reason => rank < moves_left && (self.facts.settled || reason != MoveReason::Balance),
+            };
+            if may_begin {
                 self.plan_move(planned);
             }
         }
@@ -623,6 +625,14 @@ impl Round<'_> {
                 self.transfer(planned.partition, planned.to);
             }
         }
+    }
+
+    /// Returns true if the partition has enough members once those that have just registered send a heartbeat (rule M1).
+    fn awaits_restarted_members(&self, partition: PartitionId) -> bool {
+        let (topology, record) = (&self.state.topology, &self.state.topology.partitions[partition.index()]);
+        let members = record.in_sync.iter().filter_map(|member| topology.node(member));
+        let running = members.filter(|node| node.is_live() || node.liveness == Liveness::Joining);
+        running.count() >= record.min_in_sync as usize
     }
 
     fn plan_move(&mut self, PlannedMove { partition, source, target, .. }: PlannedMove) {

@@ -351,6 +351,17 @@ fn copies_for_nodes_that_have_returned_do_not_pile_up() {
 }
 
 #[test]
+fn no_copy_begins_for_a_restarted_member_unless_its_heartbeat_stays_away() {
+    let mut world = World::formed(8, 64, 2).with_min_in_sync(2);
+    world.restart(2, 100);
+    run_without_copies(&mut world);
+    assert_eq!(move_counts(&world), [0, 0]);
+    world.report(2, Liveness::Dead);
+    run_without_copies(&mut world);
+    assert_eq!(move_counts(&world), [0, 2]);
+}
+
+#[test]
 fn copies_do_not_pile_up_while_the_replication_factor_rises() {
     let mut world = World::formed(8, 64, 2).with_min_in_sync(2);
     world.apply(&Command::SetReplicationFactor { replication_factor: 3 }).unwrap();
