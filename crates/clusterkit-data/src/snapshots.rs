@@ -219,7 +219,7 @@ async fn try_salvage(
     let (digest, mut copied) = (reader.digest(), Digest::empty(header.end));
     tracing::warn!(
         target: "clusterkit::data", partition = %from.partition, offset = header.end, entries = digest.entries,
-        "no complete replica is available; copying the state of the replaced replica, which may lack the newest writes; see \"A damaged log\" in docs/operations.md"
+        "no complete replica is available; copying the state of this node's earlier replica, which may lack the newest writes; if the partition stays unavailable, see \"Partitions that wait for missing data\" in docs/operations.md"
     );
     loop {
         let chunk;

@@ -64,3 +64,21 @@ fn a_state_outlives_a_successor_that_is_damaged_during_the_installation() {
     assert!(!lab.finish_salvage("a", 0), "the second replica is empty");
     assert_eq!((lab.withholds_position("a"), lab.removed("a")), (true, 1));
 }
+
+#[test]
+fn the_state_of_a_removed_replica_is_salvaged_if_its_node_gets_the_partition_again() {
+    let mut lab = TestCluster::led_by("a", &["a", "b"]);
+    let mut removed = None;
+    lab.record(|record| {
+        removed = record.replicas.pop();
+        record.in_sync.remove(&node("b"));
+    });
+    lab.declare_dead("a");
+    lab.record(|record| {
+        record.leader = None;
+        record.replicas.extend(removed);
+        record.replicas[1].uid.0 += 10;
+    });
+    assert!(lab.finish_salvage("b", 1));
+    assert_eq!(lab.removed("b"), 1);
+}
