@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use clusterkit_sim_disk::SimDisk;
 use tokio::runtime::{self, Runtime};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::Span;
 
@@ -31,7 +30,6 @@ pub(super) type ProgramError = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct Machine<H> {
     pub(super) clock: SimClock,
     pub(super) disk: SimDisk,
-    pub(super) sync_time: watch::Sender<Duration>,
     pub(super) is_paused: bool,
     /// Port that the node listens on from its next start on.
     pub(super) port: u16,
@@ -75,7 +73,6 @@ impl<H: Clone + Send + Sync + 'static> Machine<H> {
         Self {
             clock,
             disk: SimDisk::new(),
-            sync_time: watch::Sender::new(Duration::ZERO),
             is_paused: false,
             port: PORT_FIRST,
             seeds: Vec::new(),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use clusterkit::net::{BoxFuture, MemNet};
 use clusterkit_sim_disk::SimDisk;
+use tokio::sync::watch;
 
 pub use self::clock::SimClock;
 pub use self::environment::NodeEnvironment;
@@ -44,6 +45,8 @@ pub struct Cluster<H> {
     random: Random,
     net: MemNet,
     machines: BTreeMap<u32, Machine<H>>,
+    /// Duration of a sync, by node. It can be set before the node's machine exists.
+    sync_times: BTreeMap<u32, watch::Sender<Duration>>,
     founders: u32,
     elapsed: Duration,
 }
@@ -72,6 +75,7 @@ impl<H: Clone + Send + Sync + 'static> Cluster<H> {
             random: Random::new(seed),
             net: MemNet::stepped(),
             machines: BTreeMap::new(),
+            sync_times: BTreeMap::new(),
             founders: 0,
             elapsed: Duration::ZERO,
         }
@@ -106,7 +110,7 @@ impl<H: Clone + Send + Sync + 'static> Cluster<H> {
             clock: machine.clock.clone(),
             net: self.net.host(&name(number)),
             disk: machine.disk.clone(),
-            sync_time: machine.sync_time.subscribe(),
+            sync_time: self.sync_times.entry(number).or_default().subscribe(),
             port: machine.port,
             seeds: machine.seeds.clone(),
         };
@@ -319,11 +323,9 @@ impl<H: Clone + Send + Sync + 'static> Cluster<H> {
         self.net.reset(&name(one), &name(other));
     }
 
-    /// Sets how long each sync of a node's disk takes. Commands that aren't applied in memory wait that long, too.
+    /// Sets how long each sync of a node's disk takes, also before the node's first start. Commands that aren't applied in memory wait that long, too.
     pub fn set_sync_time(&mut self, number: u32, sync_time: Duration) {
-        if let Some(machine) = self.machines.get(&number) {
-            machine.sync_time.send_replace(sync_time);
-        }
+        self.sync_times.entry(number).or_default().send_replace(sync_time);
     }
 
     /// Makes the clock of a node run too fast by `too_fast` parts per million, or too slow if it is negative.

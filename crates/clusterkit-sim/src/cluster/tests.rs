@@ -95,6 +95,17 @@ fn an_isolated_leader_is_replaced_and_rejoins() {
     assert_eq!(read(&mut cluster, 1), "b");
 }
 
+#[test]
+fn a_sync_time_that_is_set_before_the_first_start_applies() {
+    let (mut cluster, sync_time) = (Cluster::new(1, program), Duration::from_millis(50));
+    cluster.set_sync_time(1, sync_time);
+    cluster.form(1);
+    write(&mut cluster, 1, "a");
+    let begun = cluster.elapsed();
+    write(&mut cluster, 1, "b");
+    assert!(cluster.elapsed() - begun >= sync_time);
+}
+
 /// The controller sent a decision to the other nodes, and was killed before it could write the decision to
 /// its own disk.
 #[test]
