@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clusterkit::PartitionId;
-use clusterkit_api::queue::{JobHandle, JobInfo, JobState};
+use clusterkit_api::queue::{JobHandle, JobInfo};
 use clusterkit_data::ReadConsistency;
 use clusterkit_services::RequestOptions;
 use clusterkit_sim::linearizability::{RegisterOutput, Verdict};
@@ -80,7 +80,6 @@ impl Simulation {
                 _ => {}
             }
         }
-        self.jobs.are_checked();
         Ok(())
     }
 
@@ -100,56 +99,55 @@ impl Simulation {
             let node = self.nodes().into_keys().next().ok_or("no node is up")?;
             // If the node ends in the meantime, for example because it was asked to leave, it is unknown
             // which jobs it received.
-            let Some(had) = self.cluster.run_on(node, |node| jobs::lease_and_complete(node.queue)) else {
-                return Ok(());
+            let Some(leased) = self.cluster.run_on(node, |node| jobs::lease_and_complete(node.queue)) else {
+                break;
             };
+            let had = leased.iter().map(|(queue, handle, job)| self.jobs.note_lease(queue, *handle, job));
+            let had = had.collect::<Result<Vec<u64>, _>>()?;
             waiting.retain(|number, _| !had.contains(number));
             if !had.is_empty() {
                 continue;
             }
             for (number, handle) in waiting.clone() {
-                match self.job(handle)?.map(|job| job.state) {
+                match self.job(handle)? {
                     None => return Err(format!("job {number}, {handle}, is lost before it was completed")),
-                    Some(JobState::Dead { .. }) => {
-                        waiting.remove(&number);
-                    }
+                    Some(job) if jobs::is_rightly_dead(&job) => drop(waiting.remove(&number)),
                     Some(_) if self.cluster.elapsed() < end => {}
-                    Some(state) => {
-                        return Err(format!("job {number}, {handle}, cannot be leased; it is {state:?}"));
-                    }
+                    Some(job) => return Err(format!("job {number}, {handle}, cannot be leased: {job:?}")),
                 }
             }
             self.cluster.run_for(EMPTY_PAUSE);
         }
-        Ok(())
+        self.jobs.check()
     }
 
     /// Checks every graph node that clients know of, and that all edges are known at both ends.
     fn check_graphs(&mut self) -> Result<(), String> {
         let end = self.cluster.elapsed() + ANSWER_TIME_MAX;
-        for (node, edge, is_expected) in self.graphs.expected() {
-            let node_id = node.clone();
-            let looking = move |found: Node| graph::look(found.graph, node_id.clone(), edge.clone());
-            let mut found = self.learn(end, looking.clone())?;
+        for (number, is_expected) in self.graphs.expected() {
+            let looking = move |node: Node| graph::look(node.graph, number);
+            let mut found = self.learn(end, looking)?;
             if is_expected.is_none() && found.0 != found.1 {
                 // A request that had timed out may have taken effect between the two reads, but only once.
                 found = self.learn(end, looking)?;
             }
             // Even if the outcome of a request is unknown, it was carried out completely or not at all.
             if found.0 != found.1 || is_expected.is_some_and(|is_there| found.0 != is_there) {
-                return Err(format!("{node} and its edge exist: {found:?}, expected {is_expected:?}"));
+                return Err(format!(
+                    "graph node {number} and its edge exist: {found:?}, expected {is_expected:?}"
+                ));
             }
+            self.graphs.note_found(number, found.0);
         }
         let check_edges =
             |node: Node| async move { graph::are_edges_complete(node.graph).await.then_some(()).ok_or(()) };
         self.learn(end, check_edges).map_err(|_| "some edges are known at one end only".to_owned())?;
-        self.graphs.are_checked();
         Ok(())
     }
 
     /// Checks that replicas of a partition are equal once they have applied the same records, and that there
     /// is one for each member of the in-sync set.
-    fn compare_copies(&mut self) -> Result<(), String> {
+    pub(crate) fn compare_copies(&mut self) -> Result<(), String> {
         let end = self.cluster.elapsed() + ANSWER_TIME_MAX;
         for partition in (0..PARTITIONS).map(PartitionId) {
             loop {

@@ -1,6 +1,7 @@
 //! Injects faults, and ends them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -195,8 +196,10 @@ pub(crate) struct Faults {
     /// The machine whose address has changed since the last recovery. If all addresses changed at once, the
     /// nodes could not find each other.
     moved: Option<u32>,
-    /// Machines whose disks were disturbed, so that their nodes may stop.
-    disturbed: BTreeSet<u32>,
+    /// True if the disk of `machine_with_loss` may be damaged or outdated, instead of empty.
+    is_disk_suspect: bool,
+    /// Machines whose disks were filled since the last recovery.
+    filled: BTreeSet<u32>,
     /// Machines whose nodes were asked to leave.
     leaving: BTreeSet<u32>,
     /// Machines whose nodes were asked to leave since the last recovery.
@@ -231,7 +234,8 @@ impl Faults {
             ordered: BTreeMap::new(),
             machine_with_loss: None,
             moved: None,
-            disturbed: BTreeSet::new(),
+            is_disk_suspect: false,
+            filled: BTreeSet::new(),
             leaving: BTreeSet::new(),
             asked_to_leave: BTreeSet::new(),
             is_latent: false,
@@ -242,13 +246,15 @@ impl Faults {
         }
     }
 
-    pub(crate) fn machine_with_loss(&self) -> Option<u32> {
-        self.machine_with_loss
+    /// Returns true if a node may fail with any error, because its disk may be damaged or outdated.
+    pub(crate) fn has_suspect_disk(&self, number: u32) -> bool {
+        self.is_disk_suspect && self.machine_with_loss == Some(number)
     }
 
-    /// Returns true if a node may stop with an error, because its disk was disturbed.
-    pub(crate) fn may_fail(&self, number: u32) -> bool {
-        self.disturbed.contains(&number) || self.machine_with_loss == Some(number)
+    /// Returns true if a node's `error` is a lack of space, and a fault explains that.
+    pub(crate) fn explains_full_disk(&self, number: u32, error: &str) -> bool {
+        let was_filled = self.filled.contains(&number) || self.machine_with_loss == Some(number);
+        was_filled && error.contains(&ErrorKind::StorageFull.to_string())
     }
 
     /// Returns true if a node may find that it is no longer a member of the cluster.
@@ -296,7 +302,6 @@ impl Faults {
         for number in 1..=NODES_MAX {
             cluster.set_clock_error_ppm(number, 0);
             cluster.cut_power_after(number, NEVER);
-            // A node that joins later gets this when faults end the next time.
             cluster.set_sync_time(number, self.sync_time);
             delay(cluster, number, self.latency);
         }
@@ -311,10 +316,10 @@ impl Faults {
         // Nodes that were asked recently may not have begun to leave.
         self.leaving = std::mem::take(&mut self.asked_to_leave);
         if !self.is_latent {
-            self.machine_with_loss = None;
+            (self.machine_with_loss, self.is_disk_suspect) = (None, false);
         }
         self.moved = None;
-        self.disturbed.retain(|number| self.machine_with_loss == Some(*number));
+        self.filled.clear();
     }
 
     fn end(&mut self, targets: &mut FaultTargets<'_>, end: End) {
@@ -382,9 +387,7 @@ impl Faults {
         let others: Vec<u32> = running.into_iter().filter(|other| *other != number).collect();
         let (text, end) = match fault {
             Fault::BitFlip | Fault::DiskFull | Fault::SlowDisk | Fault::SyncFails => {
-                if fault != Fault::SlowDisk {
-                    self.disturbed.insert(number);
-                }
+                self.filled.extend((fault == Fault::DiskFull).then_some(number));
                 disturb_disk(fault, number, targets)?
             }
             Fault::Bridge | Fault::OneWay | Fault::Partition => cut(fault, number, targets),
@@ -414,6 +417,7 @@ impl Faults {
                 change_members(fault, number, targets)?
             }
         };
+        self.is_disk_suspect |= matches!(fault, Fault::BitFlip | Fault::DiskAway | Fault::SyncFails);
         if fault.is_deferred() {
             self.ordered.insert(number, fault);
         } else if fault.ends_process() {
@@ -436,7 +440,7 @@ impl Faults {
         Some(match fault {
             Fault::DisksFull => {
                 let all = others.iter().chain([&number]);
-                self.disturbed.extend(all.clone());
+                self.filled.extend(all.clone());
                 let disks: Vec<_> = all.map(|number| targets.cluster.disk(*number).clone()).collect();
                 disks.iter().for_each(|disk| _ = fill(disk, targets.random));
                 ("all disks".to_owned(), Some(End::DisksFull(disks)))

@@ -140,18 +140,15 @@ impl Graphs {
         Ok(())
     }
 
-    /// Returns the graph nodes with their edges, and whether they must exist. `None` if this is unknown.
-    pub(crate) fn expected(&self) -> Vec<(ElementId, ElementId, Option<bool>)> {
-        let expected = self.known.iter().map(|(number, known)| {
-            let is_there = (*known != Known::Unclear).then_some(*known == Known::There);
-            (node(*number), edge(*number), is_there)
-        });
-        expected.collect()
+    /// Returns the numbers of all graph nodes, and whether they must exist. `None` if this is unknown.
+    pub(crate) fn expected(&self) -> Vec<(u64, Option<bool>)> {
+        let is_there = |known: Known| (known != Known::Unclear).then_some(known == Known::There);
+        self.known.iter().map(|(number, known)| (*number, is_there(*known))).collect()
     }
 
-    /// Notes that all graph nodes were checked. Deleted ones don't have to be checked again.
-    pub(crate) fn are_checked(&mut self) {
-        self.known.retain(|_, known| *known == Known::There);
+    /// Notes what a check has found. Later checks must find the same, even after a request with an unknown outcome.
+    pub(crate) fn note_found(&mut self, number: u64, is_there: bool) {
+        self.known.insert(number, if is_there { Known::There } else { Known::Gone });
     }
 }
 
@@ -187,14 +184,10 @@ async fn execute(graph: GraphStore, ask: Request) -> Response {
 }
 
 /// Returns whether a graph node and its edge exist.
-pub(crate) async fn look(
-    graph: GraphStore,
-    node: ElementId,
-    edge: ElementId,
-) -> Result<(bool, bool), ServiceError> {
+pub(crate) async fn look(graph: GraphStore, number: u64) -> Result<(bool, bool), ServiceError> {
     let options = RequestOptions::default();
-    let node = graph.node(&node, &options).await?.value.is_some();
-    Ok((node, graph.edge(&edge, &options).await?.value.is_some()))
+    let has_node = graph.node(&node(number), &options).await?.value.is_some();
+    Ok((has_node, graph.edge(&edge(number), &options).await?.value.is_some()))
 }
 
 /// Returns true if all edges are known at both ends. Returns false if this can't be determined.

@@ -9,9 +9,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use clusterkit_api::queue::limits::LOST_LEASES_MAX;
 use clusterkit_api::queue::{
-    HeldJob, JobHandle, LeaseId, LeasedJob, NewJob, QueueName, QueueRefusal, QueueSetting, SettleAction,
-    SettleOutcome,
+    HeldJob, JobHandle, JobInfo, JobState, LeaseId, LeasedJob, NewJob, QueueName, QueueRefusal, QueueSetting,
+    SettleAction, SettleOutcome,
 };
 use clusterkit_data::{LogTime, WriteError};
 use clusterkit_services::queue::{LeaseRequest, QueueStore};
@@ -83,10 +84,19 @@ struct Known {
     leases: BTreeMap<LeaseId, (LogTime, LogTime)>,
     /// Lease under which the completion of the job was acknowledged.
     done: Option<LeaseId>,
-    /// True if the job may have been completed.
-    is_maybe_done: bool,
-    /// True if a check has found that the job no longer exists after its completion.
-    is_gone: bool,
+    /// Latest lease under which the job may have been completed.
+    maybe_done: Option<LeaseId>,
+    /// True if the enqueue was refused, so that the job must not exist.
+    is_refused: bool,
+}
+
+impl Known {
+    /// Returns whether the job must exist. `None` if this is unknown. A later lease shows that an ack had no effect.
+    fn must_exist(&self) -> Option<bool> {
+        let is_unclear =
+            self.maybe_done.is_some() && self.maybe_done.as_ref() == self.leases.keys().next_back();
+        if self.done.is_some() { Some(false) } else { (!is_unclear).then_some(true) }
+    }
 }
 
 /// The clients, and what they know of jobs.
@@ -183,21 +193,24 @@ impl Jobs {
             (Request::Enqueue { number, queue }, Response::Enqueued(handle)) => {
                 self.note_handle(*number, queue, *handle)?;
             }
+            (Request::Enqueue { number, .. }, Response::Refused(_)) => {
+                self.known.entry(*number).or_default().is_refused = true;
+            }
             (Request::Lease { queue }, Response::Leased(jobs)) => {
                 for (handle, job) in jobs {
-                    let number = number_in(&job.payload);
-                    let number = number.ok_or("a job has a payload that was not enqueued")?;
-                    self.note_handle(number, queue, *handle)?;
+                    let number = self.note_lease(queue, *handle, job)?;
                     self.held.push((number, HeldJob { job: *handle, lease: job.lease }));
-                    self.known.entry(number).or_default().leases.insert(job.lease, held(job.until));
                 }
             }
             (Request::Ack { number, job }, Response::Settled(SettleOutcome::Done)) => {
-                self.known.entry(*number).or_default().done = Some(job.lease);
+                if self.known.entry(*number).or_default().done.replace(job.lease).is_some() {
+                    return Err(format!("job {number} was completed twice"));
+                }
                 self.done += 1;
             }
-            (Request::Ack { number, .. }, Response::Unknown) => {
-                self.known.entry(*number).or_default().is_maybe_done = true;
+            (Request::Ack { number, job }, Response::Unknown) => {
+                let known = self.known.entry(*number).or_default();
+                known.maybe_done = known.maybe_done.max(Some(job.lease));
             }
             // From now on, other workers may lease the job.
             (Request::Nack { number, job }, Response::Settled(SettleOutcome::Done) | Response::Unknown) => {
@@ -207,6 +220,21 @@ impl Jobs {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Notes that a client has leased a job, and returns the job's number.
+    pub(crate) fn note_lease(
+        &mut self,
+        queue: &QueueName,
+        handle: JobHandle,
+        job: &LeasedJob,
+    ) -> Result<u64, String> {
+        let number = number_in(&job.payload).ok_or("a job has a payload that was not enqueued")?;
+        self.note_handle(number, queue, handle)?;
+        match self.known.entry(number).or_default().leases.insert(job.lease, held(job.until)) {
+            None => Ok(number),
+            Some(_) => Err(format!("job {number} was leased twice under {:?}", job.lease)),
+        }
     }
 
     fn note_handle(&mut self, number: u64, queue: &QueueName, handle: JobHandle) -> Result<(), String> {
@@ -223,6 +251,9 @@ impl Jobs {
     /// A violation of the rules.
     pub(crate) fn check(&self) -> Result<(), String> {
         for (number, known) in &self.known {
+            if known.is_refused && known.handle.is_some() {
+                return Err(format!("job {number} exists, although its enqueue was refused"));
+            }
             let mut before: Option<LogTime> = None;
             for (lease, (from, until)) in &known.leases {
                 if before.is_some_and(|before| *from < before) {
@@ -266,11 +297,10 @@ impl Jobs {
     /// Returns the jobs that were certainly enqueued, and whether each of them must still exist. `None` if
     /// this is unknown.
     pub(crate) fn expected(&self) -> Vec<(u64, JobHandle, Option<bool>)> {
-        let expected = self.known.iter().filter(|(_, known)| !known.is_gone).filter_map(|(number, known)| {
-            let is_there = if known.is_maybe_done { None } else { Some(known.done.is_none()) };
-            Some((*number, known.handle?, is_there))
-        });
-        expected.collect()
+        self.known
+            .iter()
+            .filter_map(|(number, known)| Some((*number, known.handle?, known.must_exist())))
+            .collect()
     }
 
     /// Returns the jobs that certainly exist.
@@ -281,11 +311,13 @@ impl Jobs {
             .map(|(number, handle, _)| (number, handle))
             .collect()
     }
+}
 
-    /// Notes that all jobs were checked. Completed jobs don't have to be checked again.
-    pub(crate) fn are_checked(&mut self) {
-        self.known.values_mut().for_each(|known| known.is_gone = known.done.is_some());
-    }
+/// Returns true if a job is dead, and has failed often enough for that.
+pub(crate) fn is_rightly_dead(job: &JobInfo) -> bool {
+    let failures = job.tries.saturating_sub(job.lost_leases);
+    matches!(job.state, JobState::Dead { .. })
+        && (failures > job.retries_max || job.lost_leases >= LOST_LEASES_MAX)
 }
 
 /// Returns start and end of a lease that ends at `until`.
@@ -293,11 +325,11 @@ fn held(until: LogTime) -> (LogTime, LogTime) {
     (LogTime(until.0.saturating_sub(VISIBILITY.as_millis() as u64)), until)
 }
 
-/// Leases jobs from all queues, and completes them. Returns their numbers, whether the completion was
+/// Leases jobs from all queues, and completes them. Returns them, whether the completion was
 /// acknowledged or not.
-pub(crate) async fn lease_and_complete(queue: QueueStore) -> Vec<u64> {
+pub(crate) async fn lease_and_complete(queue: QueueStore) -> Vec<(QueueName, JobHandle, LeasedJob)> {
     let options = RequestOptions::default();
-    let mut numbers = Vec::new();
+    let mut leased = Vec::new();
     for name in (0..QUEUES).map(queue_name) {
         let wanted = LeaseRequest { jobs_max: 100, visibility: Some(VISIBILITY) };
         // A queue that no client has used is unknown.
@@ -305,9 +337,9 @@ pub(crate) async fn lease_and_complete(queue: QueueStore) -> Vec<u64> {
         let held: Vec<HeldJob> =
             jobs.iter().map(|(handle, job)| HeldJob { job: *handle, lease: job.lease }).collect();
         drop(queue.settle(&held, &SettleAction::Ack, 0, &options).await);
-        numbers.extend(jobs.iter().filter_map(|(_, job)| number_in(&job.payload)));
+        leased.extend(jobs.into_iter().map(|(handle, job)| (name.clone(), handle, job)));
     }
-    numbers
+    leased
 }
 
 /// Returns the group of a job. Every third job belongs to one of two groups.
@@ -362,5 +394,59 @@ async fn execute(queue: QueueStore, ask: Request) -> Response {
             Response::Impossible(refusal.to_string())
         }
         Err(error) => Response::Refused(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plays `events` for job 1 after its enqueue, and returns whether the job must exist. Each event is a lease, and the
+    /// response to its ack.
+    fn must_exist(enqueued: &Response, events: &[(u64, Option<Response>)]) -> Result<Option<bool>, String> {
+        let (mut jobs, queue) = (Jobs::default(), queue_name(0));
+        jobs.note(&Request::Enqueue { queue: queue.clone(), number: 1 }, enqueued)?;
+        for (lease, acked) in events {
+            let job = LeasedJob {
+                job: handle().job,
+                lease: LeaseId(*lease),
+                until: LogTime(lease * 10_000),
+                payload: "1".into(),
+                headers: clusterkit_api::queue::Headers::default(),
+                priority: 0,
+                tries: 1,
+                enqueued_at: LogTime(0),
+            };
+            jobs.note_lease(&queue, handle(), &job)?;
+            let ack = Request::Ack { number: 1, job: HeldJob { job: handle(), lease: job.lease } };
+            acked.iter().try_for_each(|acked| jobs.note(&ack, acked))?;
+        }
+        jobs.check().map(|()| jobs.expected()[0].2)
+    }
+
+    fn handle() -> JobHandle {
+        "0-1-2-3".parse().expect("a valid handle")
+    }
+
+    const DONE: Option<Response> = Some(Response::Settled(SettleOutcome::Done));
+    const UNKNOWN: Option<Response> = Some(Response::Unknown);
+
+    #[test]
+    fn an_ack_with_an_unknown_outcome_counts_only_until_the_next_lease() {
+        let enqueued = Response::Enqueued(handle());
+        assert_eq!(must_exist(&enqueued, &[(1, UNKNOWN)]), Ok(None));
+        assert_eq!(must_exist(&enqueued, &[(1, UNKNOWN), (2, None)]), Ok(Some(true)));
+        assert_eq!(must_exist(&enqueued, &[(1, UNKNOWN), (2, DONE)]), Ok(Some(false)));
+    }
+
+    #[test]
+    fn lost_acks_shared_leases_and_refused_jobs_are_violations() {
+        let check = |enqueued, events: &[_], expect: &str| {
+            let violation = must_exist(&enqueued, events).expect_err(expect);
+            assert!(violation.contains(expect), "{violation}");
+        };
+        check(Response::Unknown, &[(1, DONE), (2, DONE)], "completed twice");
+        check(Response::Unknown, &[(1, None), (1, None)], "leased twice");
+        check(Response::Refused(String::new()), &[(1, DONE)], "was refused");
     }
 }

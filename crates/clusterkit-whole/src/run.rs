@@ -159,6 +159,9 @@ impl Simulation {
             self.check()?;
         }
         self.complete_remaining()?;
+        self.compare_copies()?;
+        // Only a step notices that a node has stopped, or that replicas have returned different responses.
+        self.step(true)?;
         self.is_served()
     }
 
@@ -282,4 +285,47 @@ fn steps_of(cluster: &Cluster<Node>) -> Vec<Activity> {
     let up: Vec<Node> = running.iter().filter_map(|number| cluster.node(*number)).collect();
     let is_starting = up.len() < running.len();
     up.first().map_or_else(|| vec![Activity::Starting], |node| Activity::seen_by(&node.kit, is_starting))
+}
+
+#[cfg(test)]
+mod tests {
+    use clusterkit_sim_disk::SimDisk;
+    use clusterkit_storage::disk::Operation;
+
+    use super::*;
+
+    /// Injects `fault` into a single node, then restarts the node on an empty disk, which `break_disk` keeps unusable.
+    /// Returns the violation of the next five seconds.
+    fn restart_after(fault: Fault, break_disk: fn(&SimDisk)) -> Result<(), String> {
+        let options =
+            Options { time: Duration::ZERO, faults: vec![fault], mutant: None, prints_trace: false };
+        let mut world = Simulation::new(1, &options);
+        world.cluster.form(1);
+        world.inject_faults();
+        world.cluster.kill(1);
+        world.cluster.erase_disk(1);
+        world.supervisor.start_at(1, Duration::ZERO);
+        for _ in 0..5_000 {
+            break_disk(world.cluster.disk(1));
+            world.step(true)?;
+        }
+        assert!(world.nodes().is_empty());
+        Ok(())
+    }
+
+    #[test]
+    fn a_node_that_cannot_start_on_a_full_disk_is_no_violation() {
+        assert_eq!(restart_after(Fault::DisksFull, |disk| disk.set_capacity_bytes(Some(0))), Ok(()));
+    }
+
+    #[test]
+    fn a_full_or_lost_disk_does_not_excuse_other_errors() {
+        for fault in [Fault::DisksFull, Fault::DiskLost] {
+            let violation = restart_after(fault, |disk| disk.fail(Operation::Sync, 0));
+            assert!(
+                violation.as_ref().is_err_and(|why| why.contains("cannot start")),
+                "{fault:?}: {violation:?}"
+            );
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! Keeps the programs of the nodes running, like an operator and the service manager of an operating system.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use clusterkit::StartError;
@@ -133,11 +132,10 @@ impl Watched {
         self.failures += 1;
         cluster.kill(number);
         // Until there is free space on the disk, this error is correct.
-        let is_full = why.contains(&ErrorKind::StorageFull.to_string()) && faults.may_fail(number);
-        if self.failures < FAILURES_MAX || is_full {
+        if self.failures < FAILURES_MAX || faults.explains_full_disk(number, why) {
             return Ok(format!("node {number} failed to start: {why}"));
         }
-        if faults.machine_with_loss() != Some(number) {
+        if !faults.has_suspect_disk(number) {
             return Err(UnexplainedFailure { number, what: format!("cannot start: {why}") });
         }
         self.failures = 0;
@@ -155,7 +153,11 @@ impl Watched {
         self.failures = 0;
         let stopped = self.stopped.get_or_insert_with(|| cluster.spawn_on(number, stopped));
         let Progress::Done(outcome) = stopped.progress() else { return Ok(None) };
-        if outcome.is_err() && !faults.may_fail(number) {
+        let is_explained = |why: &String| {
+            let was_removed = faults.may_leave(number) && *why == StartError::Removed.to_string();
+            was_removed || faults.has_suspect_disk(number) || faults.explains_full_disk(number, why)
+        };
+        if outcome.as_ref().is_err_and(|why| !is_explained(why)) {
             return Err(UnexplainedFailure { number, what: format!("has stopped by itself: {outcome:?}") });
         }
         cluster.kill(number);
@@ -165,6 +167,6 @@ impl Watched {
 
 /// Waits until a node has stopped. Returns an error if it did so by itself.
 async fn stopped(node: Node) -> Result<(), String> {
-    node.kit.stopped().await.map_err(|error| format!("{error:?}"))?;
-    node.data.stopped().await.map_err(|error| format!("{error:?}"))
+    node.kit.stopped().await.map_err(|error| ErrorChain(&error).to_string())?;
+    node.data.stopped().await.map_err(|error| ErrorChain(&error).to_string())
 }

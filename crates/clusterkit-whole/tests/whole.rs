@@ -23,8 +23,3 @@ fn planted_mistakes_are_detected() {
         whole(&["--mutants", "--mutant", mutant, "--seeds", "5", "--minutes", "0.2"]);
     }
 }
-
-#[test]
-fn a_node_that_cannot_start_on_a_full_disk_is_no_violation() {
-    whole(&["--seeds", "8900016..8900017"]);
-}
