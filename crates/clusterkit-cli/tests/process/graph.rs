@@ -294,6 +294,27 @@ fn a_query_with_too_many_results_is_refused_or_truncated() {
 }
 
 #[test]
+fn a_walk_reads_few_nodes_beyond_its_limit() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let post =
+        |path: &str, body: Value| fine(&plan.http, "POST", &format!("/v1/graph/{path}?timeout=60s"), &body);
+    post("nodes", json!({ "id": "hub" }));
+    for number in 10..40 {
+        post("nodes", json!({ "id": format!("n{number}"), "properties": { "is_last": number >= 38 } }));
+        post("edges", json!({ "label": "L", "from": "hub", "to": format!("n{number}") }));
+    }
+    let first =
+        post("query", json!({ "find": { "walk": { "start": ["hub"], "limit": 3 } }, "partial": true }));
+    assert_eq!(ids(&first["nodes"]), ["hub", "n10", "n11"]);
+    assert_eq!(first["examined"], 34, "the hub, its 30 edges, and three neighbours");
+    let walk =
+        json!({ "start": ["hub"], "limit": 3, "nodes": { "eq": { "property": "is_last", "value": true } } });
+    let last = post("query", json!({ "find": { "walk": walk } }));
+    assert_eq!(ids(&last["nodes"]), ["hub", "n38", "n39"]);
+}
+
+#[test]
 fn tiny_maps_count_by_their_memory_against_the_limits_of_a_query() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

@@ -43,7 +43,18 @@ impl QueryExecution<'_> {
                 }
             }
             known.extend(next.iter().cloned());
-            reached = self.add_nodes(next.into_iter().collect(), walk.nodes.as_ref(), depth).await?;
+            // A level can be far larger than the limit. The batches grow, in case the filter rejects most nodes.
+            let (mut next, mut batch_size) = (next.into_iter(), limit + 1 - self.results.nodes.len());
+            reached.clear();
+            loop {
+                let batch = next.by_ref().take(batch_size).collect();
+                reached.extend(self.add_nodes(batch, walk.nodes.as_ref(), depth).await?);
+                let is_over = self.results.nodes.len() > limit || self.results.examined > self.reader.budget;
+                if is_over || next.len() == 0 {
+                    break;
+                }
+                batch_size *= 2;
+            }
         }
         self.has_room(limit)?;
         self.results.nodes.truncate(limit);
