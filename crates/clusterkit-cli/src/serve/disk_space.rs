@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use clusterkit_data::DISK_RESERVE_DEFAULT;
 use clusterkit_server::logging;
 use rustix::fs::statvfs;
 use sd_notify::NotifyState;
@@ -19,9 +20,9 @@ use crate::failure::{Failure, Result, is_out_of_space};
 /// Additional space that must become free before the restart, in bytes: enough for the control plane and for
 /// responses.
 const ROOM_BYTES: u64 = 16 << 20;
-/// Free space that is always sufficient for a restart, in bytes: a new node creates the first files of its
-/// log.
-const ROOM_BYTES_MAX: u64 = 256 << 20;
+/// Free space that is sufficient for a restart, in addition to half of `disk_reserve`, in bytes: a new node creates the
+/// first files of its log.
+const FIRST_FILES_BYTES: u64 = 160 << 20;
 /// Time between two checks of the free space, which is also the minimum time between two restarts.
 const PAUSE: Duration = Duration::from_secs(10);
 /// Number of checks between two log lines.
@@ -48,7 +49,7 @@ pub(super) async fn restart_if_full(
         biased;
         _ = stop_requests.first() => return Err(failure),
         () = async {
-            wait_for_room(&config.data_dir).await;
+            wait_for_room(config).await;
             tracing::info!("the disk has free space again; restarting the node");
             drop(tokio::task::spawn_blocking(logging::flush).await);
         } => {}
@@ -72,12 +73,19 @@ fn has_token_from_input(config: &Config) -> bool {
     config.settings.join_token_file.as_deref() == Some(Path::new("-"))
 }
 
-async fn wait_for_room(data_dir: &Path) {
-    let needed_bytes = free_bytes(data_dir).saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
+/// Returns the free space at which a node restarts, in bytes.
+fn needed_bytes(free_bytes: u64, config: &Config) -> u64 {
+    let reserve = config.settings.disk_reserve.map_or(DISK_RESERVE_DEFAULT, |size| size.0.get());
+    free_bytes.saturating_add(ROOM_BYTES).min(reserve / 2 + FIRST_FILES_BYTES)
+}
+
+async fn wait_for_room(config: &Config) {
+    let data_dir = &config.data_dir;
+    let needed_bytes = needed_bytes(free_bytes(data_dir), config);
     for check in 0_u32.. {
         if check.is_multiple_of(CHECKS_PER_LOG_LINE) {
             let advice = if has_room_for_a_file(data_dir) {
-                "delete other files from the disk"
+                "delete other files from the disk, or lower a large disk_reserve and restart the node"
             } else {
                 "no file can be created, so also check the inodes (`df -i`) and quotas; delete other files from the disk"
             };
@@ -119,6 +127,17 @@ mod tests {
     fn the_space_is_measured_for_a_directory_that_could_not_be_created() {
         let home = tempfile::tempdir().expect("a directory");
         assert!(free_bytes(&home.path().join("missing/data")) > 0);
+    }
+
+    #[test]
+    fn a_node_with_a_large_reserve_does_not_restart_until_more_space_is_free() {
+        let needed = |reserve: &str| {
+            let mut settings = Layer::default();
+            (settings.node_id, settings.disk_reserve) = (Some("a".to_owned()), reserve.parse().ok());
+            needed_bytes(50 << 30, &config::resolve(settings, None, |_| None).expect("valid settings"))
+        };
+        assert!(needed("200GiB") > 50 << 30);
+        assert!(needed("192MiB") < 1 << 30);
     }
 
     #[test]
