@@ -2,19 +2,18 @@
 
 use std::fmt::Display;
 
-use comfy_table::{Table, presets};
+use unicode_width::UnicodeWidthStr;
 
 /// Number of spaces between two columns.
-const GAP: u16 = 2;
+const GAP: usize = 2;
 
 /// Formats rows as a table with a header.
 pub(crate) fn columns<const N: usize>(
     head: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let mut table = Table::new();
-    table.set_header(head).add_rows(rows.into_iter().map(|row| row.map(|cell| printable(&cell))));
-    finished(table)
+    let rows = rows.into_iter().map(|row| row.map(|cell| printable(&cell)));
+    aligned(&Vec::from_iter([head.map(str::to_owned)].into_iter().chain(rows)))
 }
 
 /// Formats the cells of a row.
@@ -24,9 +23,7 @@ pub(crate) fn row<const N: usize>(cells: [&dyn Display; N]) -> [String; N] {
 
 /// Formats properties, one name and value per line.
 pub(super) fn properties<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
-    let mut table = Table::new();
-    table.add_rows(rows.into_iter().map(|(name, value)| [printable(name), printable(&value)]));
-    finished(table)
+    aligned(&Vec::from_iter(rows.into_iter().map(|(name, value)| [printable(name), printable(&value)])))
 }
 
 /// Returns the line below a page that has a successor.
@@ -39,12 +36,16 @@ pub(super) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn finished(mut table: Table) -> String {
-    table.load_style(presets::NOTHING);
-    for column in table.column_iter_mut() {
-        column.set_padding((0, GAP));
+/// Pads all cells except the last of each row, which can be a value of megabytes.
+fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
+    let mut lines = vec![String::new(); rows.len()];
+    for column in 0..N - 1 {
+        let width = rows.iter().map(|row| row[column].width()).max().unwrap_or_default() + GAP;
+        for (line, row) in lines.iter_mut().zip(rows) {
+            line.extend([row[column].as_str(), &" ".repeat(width - row[column].width())]);
+        }
     }
-    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
+    lines.into_iter().zip(rows).map(|(line, row)| format!("{}\n", (line + &row[N - 1]).trim_end())).collect()
 }
 
 /// Returns the value as text, or a dash if it is missing or empty.
@@ -62,6 +63,16 @@ mod tests {
         let rows = [["node-1".to_owned(), "9".to_owned()], ["n".to_owned(), "10".to_owned()]];
         assert_eq!(columns(["NODE", "LEADS"], rows), "NODE    LEADS\nnode-1  9\nn       10\n");
         assert_eq!(columns(["NODE"], Vec::<[String; 1]>::new()), "NODE\n");
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        assert_eq!(properties([("鍵", "a".to_owned()), ("k", "b".to_owned())]), "鍵  a\nk   b\n");
+    }
+
+    #[test]
+    fn a_large_value_stays_on_one_line() {
+        assert_eq!(properties([("value", "a".repeat(70_000))]).lines().count(), 1);
     }
 
     #[test]
