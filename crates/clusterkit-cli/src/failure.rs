@@ -211,8 +211,13 @@ pub(crate) enum Failure {
     #[error("stopped at once, {reason}; the other nodes treat this stop like a crash")]
     StoppedAtOnce { reason: &'static str },
     /// A scenario needs more nodes. No node was started.
-    #[error("too few nodes to take the replicas of the drained node; use --nodes {least} or more")]
+    #[error("too few nodes for this scenario; use --nodes {least} or more")]
     TooFewNodes { least: u32 },
+    /// A trial of a demo proves nothing.
+    #[error(
+        "no write was acknowledged, or none went to an affected partition after the fault; raise --rate or --seconds"
+    )]
+    TrialWithoutWrites,
     /// `--raw-clients` was combined with another service than `kv`.
     #[error(
         "--raw-clients can't run this service or scenario; omit --raw-clients, or use --service kv and a scenario other than rotate-credentials"

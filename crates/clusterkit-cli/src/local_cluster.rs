@@ -28,8 +28,6 @@ pub(crate) const STARTS_MAX: u32 = 3;
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Time between two requests for the topology.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum duration of an orderly stop. After that, the process is killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// The user of clients, if the cluster needs tokens.
 const USER: &str = "load";
 
@@ -138,12 +136,7 @@ impl LocalCluster {
     /// Stops a node with SIGTERM, as a supervisor does.
     pub(crate) async fn stop(&mut self, index: usize) -> Result {
         self.signal(index, Signal::TERM)?;
-        let Some(mut running) = self.nodes.remove(&index) else { return Ok(()) };
-        match tokio::time::timeout(STOP_TIMEOUT, running.child.wait()).await {
-            Ok(ended) => drop(ended.map_err(Failure::Runtime)?),
-            Err(_) => running.child.kill().await.map_err(Failure::Runtime)?,
-        }
-        Ok(())
+        self.ended(index).await
     }
 
     /// Sends each node the faults of its links to the other nodes. Clients can still reach all nodes.
@@ -170,11 +163,14 @@ impl LocalCluster {
         kill_process(pid, signal).map_err(|error| Failure::Runtime(error.into()))
     }
 
-    /// Waits until the process of a node has ended by itself.
+    /// Waits until the process of a node has ended by itself. Fails unless its exit code is 0.
     pub(crate) async fn ended(&mut self, index: usize) -> Result {
         if let Some(mut running) = self.nodes.remove(&index) {
             let ended = tokio::time::timeout(PATIENCE, running.child.wait()).await;
-            ended.map_err(|_| waited("finished stopping a node"))?.map_err(Failure::Runtime)?;
+            let status = ended.map_err(|_| waited("finished stopping a node"))?;
+            if !status.as_ref().is_ok_and(ExitStatus::success) {
+                return Err(Failure::NodeEnded { exit_report: running.exit_report(&status) });
+            }
         }
         Ok(())
     }
@@ -308,9 +304,15 @@ impl LocalCluster {
             if begun.elapsed() > PATIENCE {
                 return Err(waited(wanted));
             }
-            if let Ok((node, status)) = tokio::time::timeout(POLL_INTERVAL, self.next_end()).await {
-                return Err(Failure::NodeEnded { exit_report: node.exit_report(&status) });
-            }
+            self.check_running().await?;
+        }
+    }
+
+    /// Fails if a node has ended by itself, or does so within [`POLL_INTERVAL`].
+    pub(crate) async fn check_running(&mut self) -> Result {
+        match tokio::time::timeout(POLL_INTERVAL, self.next_end()).await {
+            Ok((node, status)) => Err(Failure::NodeEnded { exit_report: node.exit_report(&status) }),
+            Err(_) => Ok(()),
         }
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::ledger::{Ledger, Verdict};
+use super::ledger::{Ledger, Outcome, Verdict};
 use super::load::{Load, names};
 use crate::failure::{Failure, Result};
 
@@ -34,13 +34,26 @@ struct JobDeliveries {
     ids: BTreeSet<JobHandle>,
     /// The end of each lease, by lease id.
     leases: BTreeMap<u64, SystemTime>,
-    /// The lease under which the job was successfully acknowledged.
+    /// The first lease under which the job was successfully acknowledged.
     done: Option<u64>,
-    /// Whether an acknowledgement with an unknown outcome may have been applied.
-    is_maybe_done: bool,
+    /// The last lease whose acknowledgement had an unknown outcome.
+    maybe_done: Option<u64>,
 }
 
 impl JobDeliveries {
+    fn note_ack(&mut self, lease: u64, outcome: Outcome) {
+        match outcome {
+            Outcome::Acked => self.done = Some(self.done.map_or(lease, |first| first.min(lease))),
+            Outcome::Unknown => self.maybe_done = self.maybe_done.max(Some(lease)),
+            _ => {}
+        }
+    }
+
+    /// Returns whether the job may have been acknowledged. A later lease shows that an acknowledgement had no effect.
+    fn may_be_done(&self) -> bool {
+        self.done.is_some() || self.maybe_done.as_ref() >= self.leases.keys().next_back()
+    }
+
     /// Returns whether the job was delivered after it was done, or while another lease was valid. All times
     /// come from the clock of the partition's log, which does not depend on the leader.
     fn is_wrong(&self) -> bool {
@@ -88,8 +101,7 @@ impl Workers {
         let (seen, mut verdict) = (self.seen.lock(), Verdict::default());
         for ((_, number), outcome) in &ledger.writes {
             if verdict.count(*outcome) {
-                let is_done = |seen: &JobDeliveries| seen.done.is_some() || seen.is_maybe_done;
-                verdict.lost += u64::from(!seen.get(number).is_some_and(is_done));
+                verdict.lost += u64::from(!seen.get(number).is_some_and(JobDeliveries::may_be_done));
             }
         }
         for seen in seen.values() {
@@ -139,12 +151,7 @@ async fn work(queue: Queue, seen: Arc<Mutex<BTreeMap<u32, JobDeliveries>>>, stop
             jobs.into_iter().filter(|(number, job)| job.tries > 1 || number % ABANDONED_EVERY != 0).collect();
         let acked = queue.ack_many(done.iter().map(|(_, job)| job)).await;
         for ((number, job), end) in done.iter().zip(acked) {
-            let mut seen = seen.lock();
-            let seen = seen.entry(*number).or_default();
-            match end {
-                Ok(()) => seen.done = Some(job.lease),
-                Err(error) => seen.is_maybe_done |= error.may_have_taken_effect(),
-            }
+            seen.lock().entry(*number).or_default().note_ack(job.lease, Outcome::of(&end));
         }
     }
 }
@@ -166,5 +173,21 @@ mod tests {
         check(&[(1, 0), (5, 2_000)], Some(5), false);
         check(&[(1, 0), (5, 1_999)], Some(5), true);
         check(&[(1, 0), (5, 2_000)], Some(1), true);
+    }
+
+    #[test]
+    fn a_later_delivery_does_not_hide_a_lost_acknowledgement_or_job() {
+        let check = |outcomes: &[Outcome], expect: (bool, bool)| {
+            let mut seen = JobDeliveries::default();
+            for (lease, outcome) in (1..).zip(outcomes) {
+                seen.leases.insert(lease.into(), SystemTime::UNIX_EPOCH + VISIBILITY * lease);
+                seen.note_ack(lease.into(), *outcome);
+            }
+            assert_eq!((seen.is_wrong(), seen.may_be_done()), expect, "{outcomes:?}");
+        };
+        check(&[Outcome::Acked, Outcome::Acked], (true, true));
+        check(&[Outcome::Unknown, Outcome::Acked], (false, true));
+        check(&[Outcome::Failed, Outcome::Unknown], (false, true));
+        check(&[Outcome::Unknown, Outcome::Failed], (false, false));
     }
 }

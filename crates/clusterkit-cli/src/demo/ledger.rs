@@ -15,7 +15,9 @@ const KEYS_PER_READ: usize = 1_024;
 pub(super) struct Ledger {
     /// The result of each write, by the name that determines its partition and by its number.
     pub(super) writes: BTreeMap<(String, u32), Outcome>,
-    pub(super) acks: Vec<Ack>,
+    waits: Vec<Wait>,
+    /// The waits of partitions whose latest write has failed.
+    open_waits: BTreeMap<u32, Wait>,
     /// The number of errors with each message.
     pub(super) errors: BTreeMap<String, u64>,
 }
@@ -30,6 +32,8 @@ pub(super) enum Outcome {
     Failed,
     /// The write was refused because its element already existed, so it was applied twice.
     Duplicated,
+    /// The write was acknowledged, but the next read didn't return it.
+    Lost,
 }
 
 impl Outcome {
@@ -43,9 +47,9 @@ impl Outcome {
     }
 }
 
-/// An acknowledged write, with the times when it was due and when it was acknowledged.
+/// The time from when a write was due until its response.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ack {
+pub(super) struct Wait {
     pub(super) partition: u32,
     pub(super) due: Instant,
     pub(super) at: Instant,
@@ -80,9 +84,15 @@ impl Verdict {
         self.edges_differ |= other.edges_differ;
     }
 
+    /// Returns true if an acknowledged write was lost or applied twice.
+    pub(super) fn is_violation(&self) -> bool {
+        self.lost > 0 || self.duplicated > 0 || self.edges_differ
+    }
+
     /// Counts the result of a write. Returns whether the write was acknowledged, and must be there.
     pub(super) fn count(&mut self, outcome: Outcome) -> bool {
-        self.acked += u64::from(outcome == Outcome::Acked);
+        self.acked += u64::from(matches!(outcome, Outcome::Acked | Outcome::Lost));
+        self.lost += u64::from(outcome == Outcome::Lost);
         self.unknown += u64::from(outcome == Outcome::Unknown);
         self.duplicated += u64::from(outcome == Outcome::Duplicated);
         outcome == Outcome::Acked
@@ -90,14 +100,24 @@ impl Verdict {
 }
 
 impl Ledger {
-    /// Returns the longest wait of an acknowledged write since `from`, for each of the partitions that had
-    /// one.
+    /// Records the wait of a write. After a failure, the wait continues until the partition acknowledges a write.
+    pub(super) fn note_wait(&mut self, mut wait: Wait, is_acked: bool) {
+        wait.due = self.open_waits.remove(&wait.partition).map_or(wait.due, |open| open.due.min(wait.due));
+        if is_acked {
+            self.waits.push(wait);
+        } else {
+            self.open_waits.insert(wait.partition, wait);
+        }
+    }
+
+    /// Returns the longest wait since `from`, for each of the partitions that had a write.
     pub(super) fn waits(&self, partitions: impl IntoIterator<Item = u32>, from: Instant) -> Vec<Duration> {
         partitions
             .into_iter()
             .filter_map(|partition| {
-                let later = self.acks.iter().filter(|ack| ack.partition == partition && ack.at > from);
-                later.map(|ack| ack.at - ack.due.max(from)).max()
+                let all = self.waits.iter().chain(self.open_waits.values());
+                let later = all.filter(|wait| wait.partition == partition && wait.at > from);
+                later.map(|wait| wait.at - wait.due.max(from)).max()
             })
             .collect()
     }
@@ -138,17 +158,39 @@ impl Ledger {
 mod tests {
     use super::*;
 
+    /// Returns the waits of partitions 1 to 3 after a fault at 100 ms. A write has its partition, its times, and its success.
+    fn waits_ms(writes: &[(u32, u64, u64, bool)]) -> Vec<u128> {
+        let (start, mut ledger) = (Instant::now(), Ledger::default());
+        let at = |millis: u64| start + Duration::from_millis(millis);
+        for &(partition, due, done, is_acked) in writes {
+            ledger.note_wait(Wait { partition, due: at(due), at: at(done) }, is_acked);
+        }
+        ledger.waits([1, 2, 3], at(100)).iter().map(Duration::as_millis).collect()
+    }
+
     #[test]
     fn waits_count_from_the_fault() {
-        let start = Instant::now();
-        let at = |millis: u64| start + Duration::from_millis(millis);
-        let acks = [(1, 0, 5), (1, 90, 130), (1, 110, 120), (2, 95, 96), (3, 120, 150)];
-        let acks = acks.map(|(partition, due, done)| Ack { partition, due: at(due), at: at(done) });
-        let ledger = Ledger { acks: acks.into(), ..Ledger::default() };
-        assert_eq!(
-            ledger.waits([1, 2, 3], at(100)),
-            [Duration::from_millis(30), Duration::from_millis(30)],
-            "partition 2 has no write after the fault"
-        );
+        let writes = [
+            (1, 0, 5, true),
+            (1, 90, 130, true),
+            (1, 110, 120, true),
+            (2, 95, 96, true),
+            (3, 120, 150, true),
+        ];
+        assert_eq!(waits_ms(&writes), [30, 30], "partition 2 has no write after the fault");
+    }
+
+    #[test]
+    fn writes_that_fail_at_once_do_not_hide_an_outage() {
+        let failed = [(1, 200, 201, false), (1, 600, 601, false)];
+        assert_eq!(waits_ms(&failed), [401]);
+        assert_eq!(waits_ms(&[failed[0], failed[1], (1, 900, 905, true), (1, 2_000, 2_005, true)]), [705]);
+    }
+
+    #[test]
+    fn a_write_that_the_next_read_has_missed_counts_as_lost() {
+        let mut verdict = Verdict::default();
+        assert!(!verdict.count(Outcome::Lost));
+        assert_eq!(verdict, Verdict { acked: 1, lost: 1, ..Verdict::default() });
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::ledger::{Ack, Ledger, Outcome};
+use super::ledger::{Ledger, Outcome, Wait};
 
 /// The partition that gets all load in scenarios with a hot partition.
 pub(super) const HOT: u32 = 0;
@@ -56,9 +56,9 @@ impl Load {
                     tasks.spawn(async move {
                         let result = sent.await;
                         let mut ledger = ledger.lock();
-                        match &result {
-                            Ok(()) => ledger.acks.push(Ack { partition, due, at: Instant::now() }),
-                            Err(error) => *ledger.errors.entry(error.to_string()).or_default() += 1,
+                        ledger.note_wait(Wait { partition, due, at: Instant::now() }, result.is_ok());
+                        if let Err(error) = &result {
+                            *ledger.errors.entry(error.to_string()).or_default() += 1;
                         }
                         ledger.writes.insert((name, number), Outcome::of(&result));
                         drop(permit);

@@ -96,5 +96,10 @@ async fn trial(options: &cli::Demo, scenario: Scenario, nodes: u32, number: u32)
         Service::Graph => graph::check(&ledger, &client).await?,
         Service::Queue => workers.check(&ledger).await,
     };
-    Ok(Trial { service, verdict, waits: ledger.waits(fault.partitions, fault.at), errors: ledger.errors })
+    fleet.check_running().await?;
+    let waits = ledger.waits(fault.partitions, fault.at);
+    if (waits.is_empty() || verdict.acked == 0) && !verdict.is_violation() {
+        return Err(Failure::TrialWithoutWrites);
+    }
+    Ok(Trial { service, verdict, waits, errors: ledger.errors })
 }

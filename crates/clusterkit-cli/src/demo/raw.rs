@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::Request;
 use bytes::Bytes;
+use clusterkit_api::code;
 use clusterkit_api::text::key_path;
 use clusterkit_client::{Admin, Client, Error};
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::ledger::{Ack, Ledger, Outcome};
+use super::ledger::{Ledger, Outcome, Wait};
 use super::load::{Load, names};
 use crate::failure::reason;
 
@@ -130,15 +131,16 @@ impl RawClient {
             Ok(_) => self.send(None, &key).await,
             Err(_) => Ok(Bytes::from(key.clone())),
         };
-        let read = read.and_then(|found| match found == key.as_bytes() {
-            true => Ok(()),
-            false => Err("a read did not return the previous write (report this as a bug)".to_owned()),
-        });
+        let outcome = match (&put, &read) {
+            // After an error, the client cannot know whether the write was applied.
+            (Err(_), _) => Outcome::Unknown,
+            (_, Ok(found)) if found != key.as_bytes() => Outcome::Lost,
+            (_, Err(error)) if error == code::KEY_NOT_FOUND.name() => Outcome::Lost,
+            _ => Outcome::Acked,
+        };
         let mut ledger = self.ledger.lock();
-        // After an error, the client cannot know whether the write was applied.
-        let outcome = if put.is_ok() { Outcome::Acked } else { Outcome::Unknown };
         ledger.writes.insert((tag, number), outcome);
-        ledger.acks.extend(put.is_ok().then_some(Ack { partition, due: sent, at }));
+        ledger.note_wait(Wait { partition, due: sent, at }, put.is_ok());
         for error in [put.err(), read.err()].into_iter().flatten() {
             *ledger.errors.entry(error).or_default() += 1;
         }

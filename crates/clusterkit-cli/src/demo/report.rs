@@ -83,8 +83,7 @@ impl Report {
     /// Fails if an acknowledged write was lost or applied twice, or if clients saw errors during a planned
     /// change.
     pub(super) fn check(&self) -> Result {
-        let total = self.total.verdict;
-        if total.lost > 0 || total.duplicated > 0 || total.edges_differ {
+        if self.total.verdict.is_violation() {
             return Err(Failure::WritesLost);
         }
         if self.scenario.is_planned() && self.total.error_count() > 0 {

@@ -81,7 +81,11 @@ impl Scenario {
     ///
     /// Fails if the scenario needs more nodes than wanted.
     pub(super) fn nodes(self, wanted: Option<u32>) -> Result<u32> {
-        let least = if matches!(self, Self::Drain | Self::MoveHot) { NODES_OF_MOVE_MIN } else { 1 };
+        let least = match self {
+            Self::Drain | Self::MoveHot => NODES_OF_MOVE_MIN,
+            Self::FreezeFollower | Self::Partition | Self::PartitionController => 2,
+            _ => 1,
+        };
         let nodes = wanted.unwrap_or(NODES_DEFAULT.max(least));
         if nodes < least { Err(Failure::TooFewNodes { least }) } else { Ok(nodes) }
     }

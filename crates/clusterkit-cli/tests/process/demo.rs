@@ -117,6 +117,7 @@ fn the_shell_checks_the_writes_after_each_fault_and_refuses_impossible_commands(
 #[test]
 fn a_scenario_that_removes_a_node_needs_an_additional_node() {
     run(&["demo", "--scenario", "move-hot", "--nodes", "3"]).assert_refused(2, "use --nodes 4 or more");
+    run(&["demo", "--scenario", "partition", "--nodes", "1"]).assert_refused(2, "use --nodes 2 or more");
 }
 
 #[test]
