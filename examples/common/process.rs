@@ -251,11 +251,13 @@ impl Processes {
     ///
     /// # Errors
     ///
-    /// Returns a [`ProcessError`] if the node is still running after [`READY_TIMEOUT`].
+    /// Returns a [`ProcessError`] if the node has failed, or is still running after [`READY_TIMEOUT`].
     pub async fn ended(&mut self, node: &str) -> Result<(), ProcessError> {
         let Some(at) = self.nodes.iter().position(|known| known.id == node) else { return Ok(()) };
         let ended = timeout(READY_TIMEOUT, self.nodes[at].child.wait()).await;
-        ended.map_err(|_| ProcessError::NotInTime { seconds: READY_TIMEOUT.as_secs() })??;
+        if !ended.map_err(|_| ProcessError::NotInTime { seconds: READY_TIMEOUT.as_secs() })??.success() {
+            return self.check_alive();
+        }
         self.nodes.remove(at);
         Ok(())
     }
@@ -264,8 +266,9 @@ impl Processes {
     ///
     /// # Errors
     ///
-    /// Returns [`ProcessError::Io`] if a process could not be killed.
+    /// Returns a [`ProcessError`] if a node had ended unexpectedly, or a process could not be killed.
     pub async fn stop(mut self) -> Result<(), ProcessError> {
+        self.check_alive()?;
         self.nodes.iter_mut().for_each(|node| node.input = None);
         for mut node in self.nodes {
             if timeout(STOP_TIMEOUT, node.child.wait()).await.is_err() {

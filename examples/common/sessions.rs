@@ -30,7 +30,7 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 ///
-/// A request has failed despite its retries, a session was lost, or a deleted session came back.
+/// A request has failed despite its retries, a session was lost or has wrong data, a deleted session came back, or a node has failed.
 pub async fn check(program: Program) -> Result<(), BoxError> {
     let mut cluster = Processes::start(program, 3).await?;
     let addr = |node: &NodeView| node.metadata.get("sessions").unwrap_or(&node.public_addr).clone();
@@ -54,37 +54,43 @@ pub async fn check(program: Program) -> Result<(), BoxError> {
     let (counts, ()) = tokio::time::timeout(STORY_TIMEOUT, both).await??;
     let unavailable: usize = clients.iter().map(RetryingClient::unavailable_count).sum();
     println!("responses with the status 503: {unavailable}");
-    println!("ok: {} sessions were written, and none was lost", counts.iter().sum::<u64>());
-    Ok(cluster.stop().await?)
+    cluster.stop().await?;
+    println!(
+        "ok: {} sessions were written, half of them were deleted, and no change was lost",
+        counts.iter().sum::<u64>()
+    );
+    Ok(())
 }
 
 /// Writes and deletes sessions until `stop` is set, and then reads all of them. Returns their number.
 async fn load(client: usize, http: &RetryingClient, stop: &AtomicBool) -> Result<u64, BoxError> {
     let expect = async |method: Method, number: u64, query: &str, expected: StatusCode| {
         let path = format!("/sessions/{client}-{number}{query}");
-        match http.ask(method.clone(), &path).await?.status {
-            status if status == expected => Ok::<_, BoxError>(()),
+        let response = http.ask(method.clone(), &path).await?;
+        match response.status {
+            status if status == expected => Ok::<_, BoxError>(response.body),
             status => Err(format!("{method} {path} has the status {status}, not {expected}").into()),
         }
     };
     let (mut count, is_deleted) = (0_u64, |number: u64| number.is_multiple_of(2));
+    // The method decides whether a session is stored or deleted, whether or not there is a query.
+    let query_of = |number: u64| {
+        if number.is_multiple_of(3) { String::new() } else { format!("?user={client}-{number}") }
+    };
     while !stop.load(Ordering::Relaxed) {
         count += 1;
-        // The method decides whether a session is stored or deleted, whether or not there is a query.
-        let query = if count.is_multiple_of(3) { "" } else { "?user=ann" };
+        let query = &query_of(count);
         expect(Method::PUT, count, query, StatusCode::OK).await?;
         if is_deleted(count) {
             expect(Method::DELETE, count, query, StatusCode::OK).await?;
         }
     }
     for number in 1..=count {
-        expect(
-            Method::GET,
-            number,
-            "",
-            if is_deleted(number) { StatusCode::NOT_FOUND } else { StatusCode::OK },
-        )
-        .await?;
+        let status = if is_deleted(number) { StatusCode::NOT_FOUND } else { StatusCode::OK };
+        let data = expect(Method::GET, number, "", status).await?;
+        if !is_deleted(number) && data != query_of(number).trim_start_matches('?') {
+            return Err(format!("session {client}-{number} has the wrong data {data:?}").into());
+        }
     }
     Ok(count)
 }

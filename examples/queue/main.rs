@@ -45,6 +45,7 @@ use clusterkit::{Lease, LeaseLost};
 use common::copies::CopyFrom;
 use common::demo::{self, DemoError, check_guarantee};
 use common::http::{HttpError, RetryingClient};
+use common::limits::READY_TIMEOUT;
 use common::process::Processes;
 use common::serve::{ClusterConfig, Node};
 use common::store::Change;
@@ -81,12 +82,21 @@ async fn story(cluster: &mut Processes, client: &RetryingClient) -> Result<(), D
     println!("published {MESSAGES} messages on each of {} topics", TOPICS.len());
     let mut works = TOPICS.map(Work::new);
     for work in &mut works {
+        work.process(client, MESSAGES / 2).await?;
         work.consume(client).await?;
     }
-    println!("a worker received one message of each topic, and died");
-    println!("killed {}", cluster.kill(1).await?);
+    println!("a worker processed half of the messages, received one more of each topic, and died");
+    let view = cluster.wait_until_whole(READY_TIMEOUT).await?;
+    let leader = view.partition_of(TOPICS[0]).and_then(|partition| partition.leader.as_ref());
+    let leader = cluster
+        .nodes()
+        .iter()
+        .position(|node| Some(&node.id) == leader)
+        .expect("a whole cluster has leaders");
+    println!("killed {}, the leader of the topic {}", cluster.kill(leader).await?, TOPICS[0]);
     for work in &mut works {
-        work.finish(client).await?;
+        work.process(client, MESSAGES).await?;
+        work.consume(client).await?;
     }
     let count = |of: fn(&Work) -> usize| works.iter().map(of).sum();
     println!("all topics are empty; {} messages were delivered twice", count(|work| work.repeated));
@@ -129,11 +139,11 @@ impl Work {
         Ok(message)
     }
 
-    /// Processes messages until all are done, or until none has been delivered for twice the visibility
+    /// Processes messages until `count` are done, or until none has been delivered for twice the visibility
     /// timeout.
-    async fn finish(&mut self, client: &RetryingClient) -> Result<(), HttpError> {
+    async fn process(&mut self, client: &RetryingClient, count: usize) -> Result<(), HttpError> {
         let mut idle_since = Instant::now();
-        while self.done.len() < MESSAGES && idle_since.elapsed() < 2 * VISIBILITY {
+        while self.done.len() < count && idle_since.elapsed() < 2 * VISIBILITY {
             let Some(message) = self.consume(client).await? else {
                 sleep(IDLE_PAUSE).await;
                 continue;
@@ -144,7 +154,7 @@ impl Work {
             self.acknowledged.insert(message.id);
             idle_since = Instant::now();
         }
-        self.consume(client).await.map(drop)
+        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@
 //! Cargo builds the example together with this test, unless only this test is selected. In that case the
 //! test runs the example of the last build.
 
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -38,6 +39,8 @@ fn check_store(store: &Value) {
         Some(reason) => {
             assert!(!reason.is_empty(), "{store}");
             assert_eq!(store.get("stale"), None, "{store}");
+            // The test harness hides the output of `eprintln!`.
+            writeln!(io::stderr(), "skipped a store: {reason}").expect("standard error is open");
         }
         None => {
             assert_eq!(store["stale"], json!({ "tried": WRITES, "accepted": 0 }), "{store}");
