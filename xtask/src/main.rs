@@ -254,6 +254,11 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     busy.args(WAITING_PROCESS_TESTS.into_iter().flat_map(|name| ["--skip", name]));
     waiting.args(WAITING_PROCESS_TESTS);
     steps.push(Step::command("process tests", busy));
+    steps.push(Step::new(
+        "namespaces",
+        "check that the process tests could use namespaces",
+        require_namespaces,
+    ));
     let mut tests = single_build(root, &other_tests);
     tests.args(UNTIMED_UNIT_TESTS.into_iter().flat_map(|name| ["--skip", name]));
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
@@ -281,6 +286,16 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     steps.extend(background);
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     steps
+}
+
+/// Rust's test harness can't skip a test while it runs, so tests that lack namespaces appear to pass.
+fn require_namespaces() -> Result<(), StepError> {
+    let probe = Command::new("unshare").args(["--mount", "--net", "--pid", "--fork", "ip", "link"]).output();
+    if probe.is_ok_and(|output| output.status.success()) {
+        return Ok(());
+    }
+    let reason = "the process tests for inodes, several machines and process 1 did nothing; they need Linux, root, `unshare` and `ip`";
+    Err(StepError::Skipped(reason.to_owned()))
 }
 
 /// Builds the programs of the workspace, and installs the servers and the browser at the same time.
