@@ -2,9 +2,11 @@
 //! every replica caught up and every leader handed over immediately.
 
 use clusterkit_api::cluster::{DrainPlan, PlannedMove};
-use clusterkit_core::control::{Command, ControlState, Limits, ReconcileInput, Rejected, reconcile};
+use clusterkit_core::control::{
+    Command, ControlState, Limits, LivenessChange, ReconcileInput, Rejected, reconcile,
+};
 use clusterkit_core::id::{NodeId, PartitionId};
-use clusterkit_core::topology::MembershipStage;
+use clusterkit_core::topology::{Liveness, MembershipStage};
 
 use super::limits::DRAIN_ROUNDS_MAX;
 
@@ -13,6 +15,14 @@ use super::limits::DRAIN_ROUNDS_MAX;
 pub(super) fn drain_plan(state: &ControlState, node: &NodeId) -> Result<DrainPlan, Rejected> {
     let mut state = state.clone();
     state.apply(&Command::Drain { node: node.clone() })?;
+    // The controller waits for the first heartbeat of a node that has just started.
+    let joining = state.topology.nodes.values().filter(|node| node.liveness == Liveness::Joining);
+    let alive = joining.map(|node| LivenessChange {
+        node: node.id.clone(),
+        incarnation: node.incarnation,
+        liveness: Liveness::Alive,
+    });
+    state.apply(&Command::SetLiveness { changes: alive.collect() })?;
     let mut plan = DrainPlan { node: node.to_string(), ..DrainPlan::default() };
     for _ in 0..DRAIN_ROUNDS_MAX {
         let limits = Limits { moves_max: u32::MAX, transfers_max: u32::MAX };
@@ -94,6 +104,16 @@ mod tests {
         assert!(plan.leaves, "{plan:?}");
         assert_eq!(plan.moves.iter().map(|step| step.partition).collect::<BTreeSet<_>>(), held);
         assert!(plan.moves.iter().all(|step| step.target != "n1"));
+    }
+
+    #[test]
+    fn the_plan_counts_on_nodes_that_have_just_restarted() {
+        let mut state = cluster(4);
+        for number in [2, 3] {
+            let registration = Registration { boot: BootId(100), ..registration(number) };
+            state.apply(&Command::RegisterNode { registration, replace: false }).expect("registered");
+        }
+        assert!(drain_plan(&state, &id(1)).expect("a plan").leaves);
     }
 
     #[test]
