@@ -6,6 +6,8 @@ use unicode_width::UnicodeWidthStr;
 
 /// Number of spaces between two columns.
 const GAP: usize = 2;
+/// Maximum width to which cells are padded. A wider cell, which can have megabytes, shifts only the rest of its own row.
+const WIDTH_MAX: usize = 200;
 
 /// Formats rows as a table with a header.
 pub(crate) fn columns<const N: usize>(
@@ -36,16 +38,16 @@ pub(super) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Pads all cells except the last of each row, which can be a value of megabytes.
 fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
     let mut lines = vec![String::new(); rows.len()];
-    for column in 0..N - 1 {
-        let width = rows.iter().map(|row| row[column].width()).max().unwrap_or_default() + GAP;
+    for column in 0..N {
+        let width = rows.iter().map(|row| row[column].width()).max().unwrap_or_default().min(WIDTH_MAX);
         for (line, row) in lines.iter_mut().zip(rows) {
-            line.extend([row[column].as_str(), &" ".repeat(width - row[column].width())]);
+            let padding = " ".repeat(width.saturating_sub(row[column].width()) + GAP);
+            line.extend([row[column].as_str(), &padding]);
         }
     }
-    lines.into_iter().zip(rows).map(|(line, row)| format!("{}\n", (line + &row[N - 1]).trim_end())).collect()
+    lines.iter().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
 /// Returns the value as text, or a dash if it is missing or empty.
@@ -71,8 +73,9 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_stays_on_one_line() {
-        assert_eq!(properties([("value", "a".repeat(70_000))]).lines().count(), 1);
+    fn a_large_value_stays_on_one_line_and_does_not_inflate_other_rows() {
+        let table = columns(["VALUE", "COUNT"], [["a".repeat(70_000), "1".to_owned()]]);
+        assert_eq!(Vec::from_iter(table.lines().map(str::len)), [207, 70_003]);
     }
 
     #[test]
