@@ -6,6 +6,7 @@ use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,11 @@ const PORT_FIRST: u16 = 20_000;
 const PORT_COUNT: u16 = 12_000;
 /// Distance between the first ports of runs with consecutive process ids.
 const PORTS_PER_RUN: u32 = 50;
+/// Prefix of a command that has the kernel kill the process when its parent thread ends. Empty if this machine can't do that.
+static KILL_WITH_PARENT: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let prefix = "setpriv --pdeathsig KILL";
+    system::run(&format!("{prefix} true")).map_or_default(|_| prefix.split(' ').map(str::to_owned).collect())
+});
 /// Size of the end of a log that is searched for the last message, in bytes.
 const LAST_OUTPUT_BYTES: usize = 2_000;
 /// Line in a node's log that separates the output of its processes.
@@ -169,12 +175,10 @@ impl Cluster {
     }
 
     /// Returns the command that starts a node. The node ends with this process, which holds the other end
-    /// of its standard input. A suspended node can't read its input, so `setpriv` also has the kernel kill the
-    /// node when the calling thread ends.
+    /// of its standard input. A suspended node can't read its input, and needs [`KILL_WITH_PARENT`].
     fn command(&self, index: usize) -> Command {
         let config = &self.configs[index];
-        let killer = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned);
-        let mut words = if system::has("setpriv") { killer.to_vec() } else { Vec::new() };
+        let mut words = KILL_WITH_PARENT.clone();
         words.extend_from_slice(&config.command_prefix);
         words.push(self.binary.display().to_string());
         let mut command = Command::new(&words[0]);
@@ -503,6 +507,9 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn a_suspended_node_ends_with_its_parent() {
+        if KILL_WITH_PARENT.is_empty() {
+            return writeln!(std::io::stderr(), "skipped: needs `setpriv` of util-linux").expect("printed");
+        }
         let home = tempfile::tempdir().expect("a folder");
         let mut cluster =
             thread::scope(|scope| scope.spawn(|| suspended(home.path())).join()).expect("no panic");

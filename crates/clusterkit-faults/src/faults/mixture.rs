@@ -57,6 +57,11 @@ impl Fault for MixedFaults {
     fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
         context.cluster.wait_until_recovered()?;
         self.injected += 1;
+        let injected = self.last().inject(context);
+        // Whether the nodes support a kind can show only when they run.
+        let Err(Failure::Lacking(reason)) = injected else { return injected };
+        let (name, _) = self.faults.remove((self.injected - 1) % self.faults.len());
+        self.skipped.push(format!("{name}: SKIPPED: {reason}"));
         self.last().inject(context)
     }
 

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use clusterkit_sim::linearizability::Timestamp;
 
 use crate::failure::Failure;
-use crate::limits::{AVOIDED, FINDINGS_MAX, POLL_INTERVAL};
+use crate::limits::{AVOIDED, FINDINGS_MAX, HEAL_TIMEOUT, POLL_INTERVAL};
 use client::Client;
 use clusterkit_random::Random;
 use counters::Counter;
@@ -338,7 +338,7 @@ impl RecordedResponses {
         puts::check(&mut client, &self.puts, sum)?;
         counters::check(&mut client, &self.counters, sum)?;
         if reads_from_replicas {
-            puts::check_copies(&self.traffic, &self.puts, sum)?;
+            puts::check_copies(&self.traffic, &self.puts, HEAL_TIMEOUT, sum)?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! received.
 
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use crate::limits::{ANSWER_TIMEOUT, COPIES_MAX, HEAL_TIMEOUT, PAGE_KEYS, REQUEST
 pub(super) const BATCH: u32 = 20;
 /// Number of keys per client that are read from each node's own replicas.
 const COPIES_PER_WRITER: usize = 100;
-/// Maximum number of attempts to read a page, or the replicas of a key.
+/// Maximum number of attempts to read a page.
 const TRIES_MAX: u32 = 100;
 
 /// The outcome of a put, as far as the client knows.
@@ -161,15 +161,20 @@ pub(super) fn check(client: &mut Client, all: &[Puts], sum: &mut LedgerResult) -
     Ok(())
 }
 
-/// Reads some acknowledged keys from each of their replicas.
-pub(super) fn check_copies(traffic: &LoadState, all: &[Puts], sum: &mut LedgerResult) -> Result<(), Failure> {
+/// Reads some acknowledged keys from each of their replicas, and waits up to `timeout` for a missing replica.
+pub(super) fn check_copies(
+    traffic: &LoadState,
+    all: &[Puts],
+    timeout: Duration,
+    sum: &mut LedgerResult,
+) -> Result<(), Failure> {
     let mut connections: Vec<_> = traffic.nodes.iter().map(|node| Connection::new(node.addr)).collect();
     for puts in all {
         let every = puts.puts.len().div_ceil(COPIES_PER_WRITER).max(1);
         let looked = puts.puts.iter().enumerate().step_by(every);
         for (number, _) in looked.filter(|(_, put)| matches!(put, Put::Acknowledged { .. })) {
             let key = format!("p{}.{number}", puts.writer);
-            for (node, answer) in read_copies(&mut connections, &key)? {
+            for (node, answer) in read_copies(&mut connections, &key, timeout)? {
                 if answer.is_ok() && answer.body == key.as_bytes() {
                     sum.copies += 1;
                 } else {
@@ -182,12 +187,17 @@ pub(super) fn check_copies(traffic: &LoadState, all: &[Puts], sum: &mut LedgerRe
     Ok(())
 }
 
-/// Returns the responses of all replicas of a key, by node. Asks again while a replica is missing, because it may be moving.
-fn read_copies(connections: &mut [Connection], key: &str) -> Result<Vec<(usize, Response)>, Failure> {
+/// Returns the responses of all replicas of a key, by node. Asks again while a replica is missing, because it may be
+/// moving, or this read may have revealed its damage.
+fn read_copies(
+    connections: &mut [Connection],
+    key: &str,
+    timeout: Duration,
+) -> Result<Vec<(usize, Response)>, Failure> {
     let (target, headers) = (format!("/v1/kv/{key}?read=any"), [("ck-route", "direct")]);
     let request = Request { headers: &headers, ..Request::get(&target) };
-    let (begun, mut last) = (Instant::now(), String::new());
-    for _ in 0..TRIES_MAX {
+    let begun = Instant::now();
+    loop {
         let (mut copies, mut errors) = (Vec::new(), Vec::new());
         for (node, connection) in connections.iter_mut().enumerate() {
             match connection.ask(&request, ANSWER_TIMEOUT) {
@@ -198,10 +208,16 @@ fn read_copies(connections: &mut [Connection], key: &str) -> Result<Vec<(usize, 
         if copies.len() >= connections.len().min(COPIES_MAX) {
             return Ok(copies);
         }
-        last = format!("the errors for {key}, by node, are {errors:?}");
+        if begun.elapsed() >= timeout {
+            let last = format!("the errors for {key}, by node, are {errors:?}");
+            return Err(Failure::Waited {
+                wanted: "all replicas of a key to respond",
+                waited: timeout,
+                last,
+            });
+        }
         std::thread::sleep(RETRY_PAUSE);
     }
-    Err(Failure::Waited { wanted: "all replicas of a key to respond", waited: begun.elapsed(), last })
 }
 
 fn check_outcome(key: &str, put: Put, found: Option<&Found>, sum: &mut LedgerResult) {
@@ -265,7 +281,9 @@ mod tests {
         let store = Store::start(Mistake::None).expect("a store");
         let closed = TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port");
         let all = [Puts { writer: 0, puts: vec![Put::Acknowledged { version: 1 }] }];
-        let check = |addrs: &[_]| check_copies(&LoadState::new(addrs, 0), &all, &mut LedgerResult::default());
+        let check = |addrs: &[_]| {
+            check_copies(&LoadState::new(addrs, 0), &all, Duration::ZERO, &mut LedgerResult::default())
+        };
         assert_matches!(check(&[store.addr(), store.addr(), closed]), Err(Failure::Waited { .. }));
         assert_matches!(check(&[store.addr(), store.addr(), closed, store.addr()]), Ok(()));
     }
