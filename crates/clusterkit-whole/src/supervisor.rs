@@ -154,9 +154,7 @@ impl Watched {
         let stopped = self.stopped.get_or_insert_with(|| cluster.spawn_on(number, stopped));
         let Progress::Done(outcome) = stopped.progress() else { return Ok(None) };
         let is_explained = |why: &String| {
-            // After a removal, a late copy of a node's registration can replace the running process.
-            let removals = [StartError::Removed, StartError::Replaced].map(|error| error.to_string());
-            let was_removed = faults.may_leave(number) && removals.contains(why);
+            let was_removed = faults.may_leave(number) && *why == StartError::Removed.to_string();
             was_removed || faults.has_suspect_disk(number) || faults.explains_full_disk(number, why)
         };
         if outcome.as_ref().is_err_and(|why| !is_explained(why)) {

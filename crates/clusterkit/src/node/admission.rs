@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clusterkit_core::control::{Applied, Command, Registration, Rejected};
+use clusterkit_core::id::Incarnation;
 use clusterkit_core::topology::{Cluster, MembershipStage, Node, Topology};
 use clusterkit_wire::hello::Identity;
 
@@ -50,8 +51,8 @@ pub(super) async fn admit(
         Ok(replace) => replace,
         Err(response) => return response,
     };
-    if !is_reachable(shared, topology, &join.registration).await {
-        return JoinResponse::Refused(JoinRefusal::Unreachable { addr: join.registration.node_addr });
+    if let Err(response) = check_sender(shared, topology, &join.registration).await {
+        return response;
     }
     let command = Command::RegisterNode { registration: join.registration, replace };
     match checked_propose(shared, raft, departure, command).await.map(|mut outcomes| outcomes.pop()) {
@@ -97,15 +98,27 @@ pub(super) fn is_dialable(addr: &str) -> bool {
     }
 }
 
-/// Returns true if the node answers at its address. A new address is checked once, before it is recorded: afterwards,
-/// members connect to it until the node is removed.
-async fn is_reachable(shared: &Shared, topology: &Topology, new: &Registration) -> bool {
-    let is_recorded = topology.node(&new.node).is_some_and(|known| known.node_addr == new.node_addr);
-    if is_recorded || (new.store == shared.store && new.node == shared.node) {
-        return true;
+/// Checks that the node answers at its address, and still wants to register. A new address is checked once, before it is
+/// recorded: afterwards, members connect to it until the node is removed.
+async fn check_sender(shared: &Shared, topology: &Topology, new: &Registration) -> Result<(), JoinResponse> {
+    let known = topology.node(&new.node);
+    if known.is_some_and(|known| known.node_addr == new.node_addr) {
+        return Ok(());
     }
-    let outcome = shared.transport().probe(&new.node_addr, DIAL_BACK_TIMEOUT).await;
-    matches!(outcome, ProbeOutcome::Answered(found) | ProbeOutcome::AnsweredAtStaleAddr(found) if found.store == new.store)
+    let incarnation = if new.store == shared.store && new.node == shared.node {
+        shared.incarnation()
+    } else {
+        match shared.transport().probe(&new.node_addr, DIAL_BACK_TIMEOUT).await {
+            ProbeOutcome::Answered(found) | ProbeOutcome::AnsweredAtStaleAddr(found)
+                if found.store == new.store =>
+            {
+                found.incarnation
+            }
+            _ => return Err(JoinResponse::Refused(JoinRefusal::Unreachable { addr: new.node_addr.clone() })),
+        }
+    };
+    // A run with an incarnation and without a record was removed. A late copy of its registration must not undo that.
+    if known.is_none() && incarnation > Incarnation(0) { Err(JoinResponse::TryAgain) } else { Ok(()) }
 }
 
 /// Checks the existing record under the id of a node that registers. Returns whether the registration `new`
@@ -168,6 +181,7 @@ mod tests {
 
     use super::super::cluster::join_request;
     use super::*;
+    use crate::error::StartError;
     use crate::testing::Cluster;
 
     /// The resolver takes the text after the last colon as the port, also without brackets.
@@ -203,6 +217,18 @@ mod tests {
             assert_eq!(cluster.node(1).shared().join(Join { registration, ..own.clone() }).await, expect);
         }
         assert!(cluster.node(1).topology().node(&node).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_copy_of_a_registration_does_not_add_a_removed_node_again() {
+        let mut cluster = Cluster::start(3).await;
+        cluster.launch([4], |builder| builder.holds_data(false)).await;
+        cluster.ready(4).await.unwrap();
+        let (late, node) = (join_request(cluster.node(4).shared()), cluster.node(4).node_id());
+        cluster.node(1).admin().remove(node, true).await.unwrap();
+        assert_eq!(cluster.node(1).shared().join(late).await, JoinResponse::TryAgain);
+        assert!(cluster.node(1).topology().node(node).is_none());
+        assert!(matches!(cluster.node(4).stopped().await, Err(StartError::Removed)));
     }
 
     /// Sends the registration to the controller and to the other nodes, which forward it.
