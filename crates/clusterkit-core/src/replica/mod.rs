@@ -118,7 +118,8 @@ struct Replica {
     /// learned of the commit.
     time_committed: (LogTime, Instant),
     applied: u64,
-    /// Offset up to which an earlier run may have shown records to readers: the end of the log on disk.
+    /// Offset up to which an earlier run or an earlier replica of this node may have shown records to readers: the end of the
+    /// log at the start, or when the replica joined the in-sync set.
     shown_max: u64,
     /// End of the batch that is being applied, or that is being fetched in order to be applied.
     applying: Option<u64>,
@@ -189,6 +190,9 @@ impl Replica {
     /// topology after a start: then there is no earlier role to continue.
     fn adopt(&mut self, cx: &Context<'_>, record: Arc<Partition>, is_first: bool) {
         let before = core::mem::replace(&mut self.record, record);
+        if self.record.is_electable(cx.me) && !before.is_electable(cx.me) {
+            self.shown_max = self.shown_max.max(self.log.end);
+        }
         if self.record.leader.is_some() && self.installing.is_none() {
             self.remove_predecessor();
         }

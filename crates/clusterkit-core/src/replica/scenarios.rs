@@ -283,6 +283,24 @@ fn a_lease_is_published_while_reads_arrive_and_until_the_leader_gives_it_up() {
     assert_eq!(lab.lease("a"), None);
 }
 
+/// An earlier replica of the node may have shown records of which the new one doesn't know that they are committed.
+#[test]
+fn a_replica_that_joins_the_in_sync_set_serves_no_reads_before_it_knows_the_commit_offset() {
+    let mut lab = TestCluster::led_by("a", &["a", "b", "c"]);
+    lab.record(|record| record.in_sync = [node("a"), node("b")].into());
+    lab.settle();
+    lab.hold_disk("b");
+    lab.write("a", "x", Ack::InSync);
+    lab.settle();
+    lab.record(|record| record.in_sync = [node("a"), node("b"), node("c")].into());
+    assert!(matches!(lab.try_read("c", ReadConsistency::Any), Err(ReadError::NotLeader { .. })));
+    lab.release_disk("b");
+    lab.pass(1_000);
+    let read = lab.try_read("c", ReadConsistency::Any).expect("c knows the commit offset");
+    lab.settle();
+    assert_eq!(lab.answer(&read), Some(vec!["x"]));
+}
+
 #[test]
 fn a_restarted_replica_serves_no_reads_before_it_knows_the_commit_offset() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
