@@ -55,9 +55,10 @@ fn no_order_of_a_few_events_violates_an_invariant() {
 
 #[test]
 fn an_exhaustive_search_detects_a_disabled_rule() {
-    let (_, bounds) = Bounds::SETS[2];
-    let exhaustion = exhaust(bounds, &[Rule::AppendChecksStart], 2, SEARCH_TIME);
-    assert!(exhaustion.broken.is_some(), "{exhaustion}");
+    for (set, rule) in [(2, Rule::AppendChecksStart), (3, Rule::CommitByMaximalSet)] {
+        let exhaustion = exhaust(Bounds::SETS[set].1, &[rule], 2, SEARCH_TIME);
+        assert!(exhaustion.broken.is_some(), "{}: {exhaustion}", rule.name());
+    }
 }
 
 #[test]

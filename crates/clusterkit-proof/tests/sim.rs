@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clusterkit_core::replica::Mistake;
-use clusterkit_proof::replicas::{Options, run};
+use clusterkit_proof::replicas::{Options, find_seed, run};
 
 /// Number of seeds in the short test.
 const SEEDS: u64 = 12;
@@ -45,18 +45,18 @@ fn the_same_seed_gives_the_same_run() {
 fn planted_mistakes_are_detected() {
     let quick = [
         Mistake::AckBeforeDurable,
-        Mistake::AckOfAnyRun,
         Mistake::ApplyUncommitted,
         Mistake::AttachUnchecked,
         Mistake::CommitByMajority,
         Mistake::CommitOwnUnsynced,
+        Mistake::LeaderAckBeforeDurable,
         Mistake::ReplyBeforeCommit,
+        Mistake::ResponseOfLaterRequest,
         Mistake::StampBackwards,
         Mistake::TruncateToCommit,
     ];
     for mistake in quick {
-        let options = Options { mistake: Some(mistake), ..options(MUTANT_TIME) };
-        let is_found = (0..MUTANT_SEEDS).any(|seed| run(seed, &options).violation.is_some());
-        assert!(is_found, "no violation found with the mistake {}", mistake.name());
+        let found = find_seed(mistake, 0, MUTANT_SEEDS, MUTANT_TIME);
+        assert!(found.as_ref().is_some_and(|found| found.is_caused), "{}: {found:?}", mistake.name());
     }
 }

@@ -22,7 +22,7 @@ const RULES: &[(Mistake, &[Fault])] = &[
     (Mistake::AppendAnywhere, &[Fault::Kill, Fault::Partition, Fault::PacketLoss]),
     (Mistake::ApplyUncommitted, &[Fault::Kill, Fault::Partition, Fault::Pause]),
     (Mistake::AttachUnchecked, &[Fault::Kill, Fault::CutPower, Fault::Partition]),
-    (Mistake::CommitBelowMinimum, &[Fault::Kill, Fault::Partition, Fault::Pause]),
+    (Mistake::CommitByAnyMember, &[Fault::Kill, Fault::Partition, Fault::Pause]),
     (Mistake::CommitByMajority, &[Fault::Kill, Fault::Pause, Fault::DiskLost]),
     (Mistake::CommitOwnUnsynced, &[Fault::CutPowerOfAll, Fault::SlowDisk, Fault::Kill]),
     (Mistake::ProgressKeptAcrossUid, &[Fault::DiskLost, Fault::Leave, Fault::Join]),

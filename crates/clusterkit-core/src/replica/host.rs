@@ -444,7 +444,9 @@ impl Replicas {
     /// Marks a replica as damaged (rule D2). It serves nothing any more.
     pub fn handle_damage(&mut self, now: Instant, wall_ms: u64, key: ReplicaKey) {
         self.with_key(now, wall_ms, key, |replica, cx| {
-            replica.become_damaged();
+            if !cx.makes(Mistake::DamageIgnored) {
+                replica.become_damaged();
+            }
             replica.advance(cx);
         });
     }

@@ -410,8 +410,7 @@ impl Replica {
     fn move_commit(&mut self, cx: &Context<'_>) {
         let Role::Leader(leader) = &self.role else { return };
         let waits = cx.now < leader.wait_until && !cx.makes(Mistake::CommitWhileWaiting);
-        let is_enough = self.record.in_sync.len() >= self.record.min_in_sync as usize
-            || cx.makes(Mistake::CommitBelowMinimum);
+        let is_enough = self.record.in_sync.len() >= self.record.min_in_sync as usize;
         let reached = self.reached(cx, leader);
         if waits || leader.step_down.is_silent() || !is_enough || reached <= self.commit {
             return;
@@ -431,7 +430,7 @@ impl Replica {
         let others = self
             .others(cx, Mistake::CommitByInSync)
             .map(|member| leader.followers.get(member).map_or(0, |progress| progress.matched));
-        if cx.makes(Mistake::CommitByMajority) || cx.makes(Mistake::CommitBelowMinimum) {
+        if cx.makes(Mistake::CommitByMajority) || cx.makes(Mistake::CommitByAnyMember) {
             let mut ends: Vec<u64> = others.chain([own]).collect();
             ends.sort_unstable();
             let count = if cx.makes(Mistake::CommitByMajority) { ends.len().div_ceil(2) } else { ends.len() };
@@ -455,7 +454,8 @@ impl Replica {
         }
         let all = leader.followers.values().map(|progress| progress.matched).fold(applied, u64::min);
         let quorum = if cx.makes(Mistake::ReplyBeforeCommit) { applied.max(durable) } else { applied };
-        for (ack, end) in [(Ack::All, all), (Ack::Leader, durable), (Ack::InSync, quorum)] {
+        let own = if cx.makes(Mistake::LeaderAckBeforeDurable) { self.log.end } else { durable };
+        for (ack, end) in [(Ack::All, all), (Ack::Leader, own), (Ack::InSync, quorum)] {
             while let Some(write) = leader.writes[ack as usize].pop_front_if(|write| write.offset < end) {
                 let outcome = WriteOutcome::Done { epoch, offset: write.offset };
                 self.actions.push_back(Action::Reply { request: write.request, outcome });

@@ -36,19 +36,22 @@ macro_rules! mistakes {
 mistakes! {
     AckBeforeDurable, "W5: a follower acknowledges records that are not durable";
     AckOfAnyRun, "W6: an acknowledgement from an earlier run of the follower counts";
+    AnyReadAfterRestart, "L6: a restarted replica serves read=any before it knows the commit offset";
     AppendAnywhere, "W5: a follower takes records that do not continue its log";
     ApplyUncommitted, "W8: records are applied before they are committed";
     AttachBeforeDurable, "T1: an Attach message includes records that are not durable";
     AttachUnchecked, "T2: the log of a follower is not compared with that of the leader";
     BarrierToMajority, "L5: a barrier waits only for a majority of the members";
     BarrierWithoutRound, "L5: a response to an earlier barrier counts for a later one";
+    CommitByAnyMember, "W6: records are committed when only one member has them";
     CommitByInSync, "W6: a commit does not wait for proposed members of the in-sync set";
-    CommitBelowMinimum, "W6: records are committed with fewer members than the minimum";
     CommitByMajority, "W6: records are committed when only a majority has them";
     CommitOwnUnsynced, "W6: records are committed that are not durable on the leader";
     CommitWhileWaiting, "L3: a new leader commits before the promises that it gave have expired";
+    DamageIgnored, "D2: a replica continues after damage is found";
     DivergeUnchecked, "T3: a follower obeys an outdated Diverge message";
     ExpandEarly, "S2: a member is added before it has all records that the leader had at its election";
+    LeaderAckBeforeDurable, "W7: a write with ack=leader is acknowledged before it is durable";
     LeaseByInSync, "L2: a lease needs no support from proposed members of the in-sync set";
     LeaseKeptInHandoff, "M3: a leader still reads by its lease after it handed over";
     LeaseNotWithdrawn, "L4: a published lease stays valid when the leader gives it up";
@@ -63,6 +66,7 @@ mistakes! {
     ReadAtOnce, "L4: a linearizable read is served without lease or barrier";
     ReplyBeforeCommit, "W7: a write with ack=quorum is acknowledged before it is committed";
     ResumeAfterHandoff, "M4: a leader that handed over continues if there is no response";
+    ResponseOfLaterRequest, "W3: a request counts as repeated if a later one has taken effect";
     SessionsIgnored, "W3: a repeated request takes effect again";
     SnapshotBackwards, "T4: a snapshot replaces a log that is longer";
     SnapshotUncommitted, "T4: a snapshot includes uncommitted records";

@@ -195,6 +195,11 @@ impl Sessions {
                     SessionDecision::Repeated(_) if config.mistakes.has(Mistake::SessionsIgnored) => {
                         SessionDecision::Apply
                     }
+                    SessionDecision::Apply if config.mistakes.has(Mistake::ResponseOfLaterRequest) => {
+                        let later =
+                            self.response(SessionRequest { sequence: request.sequence + 1, ..*request });
+                        later.cloned().map_or(SessionDecision::Apply, SessionDecision::Repeated)
+                    }
                     decision => decision,
                 }
             }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clusterkit_proof::model::{Bounds, Purpose, Rule, Walk, exhaust, find_violation};
+use clusterkit_proof::model::{Bounds, Purpose, Rule, Walk, exhaust, find_violation, replay};
 
 const USAGE: &str = "\
 Tests the model of the replication protocol with random walks and exhaustive searches.
@@ -138,7 +138,7 @@ fn search(about: &str, bounds: Bounds, options: &Options) -> bool {
     if let Some(broken) = &exhaustion.broken {
         println!("an invariant is violated:\n{broken}");
     }
-    exhaustion.is_complete || exhaustion.broken.is_none() && (bounds.depth > 0 || options.bounds.is_some())
+    exhaustion.broken.is_none() && start.elapsed() < time
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -199,7 +199,9 @@ fn mutation(rule: Rule, options: &Options) -> bool {
     };
     let bound = options.steps.unwrap_or(bound);
     let found = find_violation(rule, options.seed, bound);
-    let has_passed = found.is_some() == is_safety;
+    // A trace that also fails with all rules shows a mistake in the model, and says nothing about this rule.
+    let is_caused = found.as_ref().is_none_or(|finding| replay(&finding.trace.to_string(), &[]) == Ok(None));
+    let has_passed = found.is_some() == is_safety && is_caused;
     let mark = if has_passed { "" } else { "  UNEXPECTED" };
     match &found {
         Some(finding) => println!(

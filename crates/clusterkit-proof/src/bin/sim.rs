@@ -31,6 +31,8 @@ Usage: sim --seeds <N | A..B> [--minutes <M>] [--threads <T>] [--mutant <NAME>] 
 const MUTANT_SEEDS: u64 = 10_000;
 /// Minimum number of committed records per simulated second. With fewer, a run counts as invalid.
 const RECORDS_PER_SECOND_MIN: u64 = 1;
+/// Simulated time of all runs together within which each step and each kind of fault must occur.
+const COVERING_TIME: Duration = Duration::from_hours(15);
 /// Maximum length of a violation in the summary, in characters.
 const LINE_MAX: usize = 150;
 /// Number of violations shown with their traces.
@@ -193,7 +195,9 @@ fn seeds(arguments: &Arguments) -> bool {
     sum.differing.iter().for_each(|seed| println!("seed {seed} gave two different runs"));
     sum.invalid.iter().for_each(|seed| println!("seed {seed} is invalid: too few records were committed"));
     sum.print(start.elapsed());
-    sum.violations.is_empty() && sum.differing.is_empty() && sum.invalid.is_empty()
+    let missing = if sum.time >= COVERING_TIME { sum.coverage.missing() } else { Vec::new() };
+    missing.iter().for_each(|name| println!("{name} never occurred, so the runs prove nothing about it"));
+    sum.violations.is_empty() && sum.differing.is_empty() && sum.invalid.is_empty() && missing.is_empty()
 }
 
 fn work(next: &AtomicU64, end: u64, options: &Options, twice: bool, sum: &Mutex<Sum>) {
@@ -259,7 +263,10 @@ fn mutant(mistake: Mistake, arguments: &Arguments) -> bool {
                 "{name:26} {:>8} {:>7} {:>12} {broken:>10}  {description}",
                 found.seed, found.seeds, found.steps
             );
-            true
+            if !found.is_caused {
+                println!("{name:26} seed {} ALSO FAILS WITHOUT THE MISTAKE", found.seed);
+            }
+            found.is_caused
         }
         None => {
             println!("{:26} {:>8} NOT FOUND  {}", mistake.name(), "-", mistake.description());

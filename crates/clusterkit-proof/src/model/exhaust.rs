@@ -53,7 +53,8 @@ impl Bounds {
         ("a leader restarts", Self { crashes: 1, elections: 1, ..Self::TWO }),
         ("a leader is deposed", Self { fences: 1, elections: 1, ..Self::TWO }),
         ("a leader reads", Self { writes: 1, reads: 1, ..Self::TWO }),
-        ("the in-sync set changes", Self { nodes: 3, writes: 1, proposals: 1, ..Self::TWO }),
+        ("a member is left out and added again", Self { nodes: 3, writes: 1, proposals: 2, ..Self::TWO }),
+        ("a leader is deposed during a write", Self { writes: 1, fences: 1, elections: 1, ..Self::TWO }),
     ];
 
     /// Two nodes, and no events except those that are always needed.

@@ -101,9 +101,16 @@ pub(super) enum Outcome {
         applied: u64,
     },
     /// The leader has the write on its disk (`ack=leader`).
-    Written {
-        offset: u64,
-    },
+    Written,
+}
+
+impl ClientOperation {
+    fn needs_leader(&self) -> bool {
+        !matches!(
+            self,
+            Self::Read { consistency: ReadConsistency::Any | ReadConsistency::Session { .. }, .. }
+        )
+    }
 }
 
 impl Request {
@@ -192,9 +199,12 @@ impl World {
 
     fn draw_read(&mut self, client: usize, partition: PartitionId) -> ClientOperation {
         let min_end = self.clients[client].places[partition.index()].seen;
-        let is_session = self.random.permille(250);
-        let consistency =
-            if is_session { ReadConsistency::Session { min_end } } else { ReadConsistency::Linearizable };
+        let consistency = match self.random.below(100) {
+            0..10 => ReadConsistency::Any,
+            10..20 => ReadConsistency::Leader,
+            20..35 => ReadConsistency::Session { min_end },
+            _ => ReadConsistency::Linearizable,
+        };
         ClientOperation::Read { key: self.random.index(KEYS), consistency }
     }
 
@@ -227,15 +237,11 @@ impl World {
         let Some(operation) = state.under_way.get_mut(&op) else { return };
         operation.asked_at = now;
         let place = &mut state.places[operation.partition.index()];
-        let is_session = matches!(
-            operation.asked,
-            ClientOperation::Read { consistency: ReadConsistency::Session { .. }, .. }
-        );
         let lost_leader = operation.attempt > 1 && operation.attempt % 2 == 0;
         if lost_leader {
             place.leader = any;
         }
-        let node = if anywhere || is_session { any } else { place.leader };
+        let node = if anywhere || !operation.asked.needs_leader() { any } else { place.leader };
         let (partition, attempt, asked) = (operation.partition, operation.attempt, operation.asked.clone());
         let request = Box::new(Request { client, op, attempt, partition, asked });
         if !self.are_faults_stopped && self.random.permille(self.settings.loss) {
@@ -258,10 +264,7 @@ impl World {
             Outcome::Refused { leader } => self.handle_refused(client, answer, &operation, leader),
             Outcome::Unknown => self.ask_again(client, answer.op),
             Outcome::Value { applied } => self.handle_value(client, answer, &operation, applied),
-            Outcome::Written { offset } => {
-                self.end(client, answer, &operation);
-                let _ = offset;
-            }
+            Outcome::Written => self.end(client, answer, &operation),
         }
     }
 
@@ -269,10 +272,7 @@ impl World {
         let state = &mut self.clients[client];
         state.under_way.remove(&answer.op);
         state.probe = state.probe.filter(|probe| *probe != answer.op);
-        if !matches!(
-            operation.asked,
-            ClientOperation::Read { consistency: ReadConsistency::Session { .. }, .. }
-        ) {
+        if operation.asked.needs_leader() {
             state.places[operation.partition.index()].leader = answer.node;
         }
     }

@@ -195,7 +195,10 @@ impl World {
 
     fn show_topology_to_shard(&mut self, node: usize, partition: PartitionId) {
         let lag_max = if self.chance_of_lag() { 400 } else { 8 };
-        let lag = self.random.millis(0, lag_max);
+        let mut lag = self.random.millis(0, lag_max);
+        if partition.0 == 0 && self.nodes[node].shards().len() > 1 && !self.are_faults_stopped {
+            lag += self.settings.shard_lag;
+        }
         for delay in self.network.arrivals(&mut self.random, self.now, CONTROL, node).into_iter().flatten() {
             let topology = Arc::clone(&self.control.topology);
             self.after(delay + lag, Event::Topology { node, partition, topology });

@@ -51,6 +51,17 @@ impl Coverage {
         self.faults.iter_mut().zip(&other.faults).for_each(|(count, other)| *count += other);
     }
 
+    /// Returns the names of the steps and the kinds of faults that never occurred. Unclean elections don't count: they need the
+    /// loss of more disks than the faults allow.
+    #[must_use]
+    pub fn missing(&self) -> Vec<String> {
+        let steps = Step::ALL
+            .iter()
+            .filter(|step| **step != Step::ElectUnclean && self.counts[0][**step as usize] == 0);
+        let kinds = Kind::ALL.iter().filter(|kind| self.faults[**kind as usize] == 0);
+        steps.map(|step| format!("{step:?}")).chain(kinds.map(|kind| format!("{kind:?}"))).collect()
+    }
+
     /// Returns the names of all pairs of a fault and a step that never occurred together.
     #[must_use]
     pub fn gaps(&self) -> Vec<String> {

@@ -6,13 +6,17 @@ use clusterkit_core::control::Command;
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::RoleStatus;
 use clusterkit_core::time::Instant;
+use clusterkit_core::topology::Partition;
 
+use super::checkers::TruePartition;
 use super::coverage::Step;
 use super::node::index;
 use super::world::{Event, World};
 
 /// Maximum duration of a recovery.
 const HEAL_MAX: Duration = Duration::from_secs(30);
+/// Additional time for the requests that show a recovery.
+const PROBES_MAX: Duration = Duration::from_secs(5);
 /// Interval at which the state of the cluster is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -23,15 +27,24 @@ impl World {
         let began = self.now;
         self.stop_faults();
         let limit = began + HEAL_MAX;
-        while self.now < limit && self.violation.is_none() && self.find_unhealthy().is_some() {
-            self.run_until(self.now + POLL_INTERVAL);
-        }
-        if let Some((partition, why)) = self.find_unhealthy() {
-            self.violate("I15", Some(partition), || format!("after {HEAL_MAX:?} without faults: {why}"));
-        }
+        self.wait_until_healthy(limit);
+        let limit = limit + PROBES_MAX;
         self.ask_for_service(limit);
+        // The probes succeed without a replica that has left the in-sync set, or that doesn't apply them.
+        self.wait_until_healthy(limit);
         self.cover(Step::Heal);
         self.now.since(began)
+    }
+
+    /// Waits until all replicas are in sync, and have applied the records that are committed now.
+    fn wait_until_healthy(&mut self, limit: Instant) {
+        let floors: Vec<_> = self.ghosts.iter().map(TruePartition::end).collect();
+        while self.now < limit && self.violation.is_none() && self.find_unhealthy(&floors).is_some() {
+            self.run_until(self.now + POLL_INTERVAL);
+        }
+        if let Some((partition, why)) = self.find_unhealthy(&floors) {
+            self.violate("I15", Some(partition), || format!("after {HEAL_MAX:?} without faults: {why}"));
+        }
     }
 
     fn stop_faults(&mut self) {
@@ -57,7 +70,7 @@ impl World {
         for partition in (0..self.settings.partitions).map(PartitionId) {
             for reads in [false, true] {
                 if self.violation.is_none() {
-                    self.ask_one(partition, reads, limit + Duration::from_secs(5));
+                    self.ask_one(partition, reads, limit);
                 }
             }
         }
@@ -78,16 +91,16 @@ impl World {
     }
 
     /// Returns the first partition that has not recovered, and the reason.
-    fn find_unhealthy(&self) -> Option<(PartitionId, String)> {
+    fn find_unhealthy(&self, floors: &[u64]) -> Option<(PartitionId, String)> {
         let topology = &self.control.topology;
         topology.partitions.iter().find_map(|record| {
-            let why = self.unhealthy_reason(record.id);
+            let why = self.unhealthy_reason(record, floors[record.id.index()]);
             why.map(|why| (record.id, why))
         })
     }
 
-    fn unhealthy_reason(&self, partition: PartitionId) -> Option<String> {
-        let record = self.control.topology.partition(partition)?;
+    fn unhealthy_reason(&self, record: &Partition, floor: u64) -> Option<String> {
+        let partition = record.id;
         let Some(leader) = record.leader.as_ref().map(index) else { return Some("no leader".to_owned()) };
         let Some(status) = self.status(leader, partition) else {
             return Some("the leader has no replica".to_owned());
@@ -106,14 +119,19 @@ impl World {
         }
         record.replicas.iter().find_map(|replica| {
             let node = index(&replica.node);
-            let other = self.status(node, partition)?;
-            let store = self.nodes[node].disk.store(other.key)?;
-            let own = self.nodes[leader].disk.store(status.key)?;
-            // Followers lag slightly behind while clients write.
-            let end = store.end().min(own.end());
-            let equal = store.hash(end) == own.hash(end) && own.end() - end < 200 && store.end() - end < 200;
-            let well = equal && !other.damaged && other.epoch == status.epoch;
-            (!well).then(|| format!("n{node} has {} of {} records", store.end(), own.end()))
+            let other = self.status(node, partition).filter(|other| other.key.uid == replica.uid);
+            let Some((other, store)) =
+                other.and_then(|other| self.nodes[node].disk.store(other.key).map(|store| (other, store)))
+            else {
+                return Some(format!("n{node} has no replica"));
+            };
+            if store.damaged || other.damaged {
+                return Some(format!("the replica of n{node} is damaged"));
+            }
+            // Followers lag slightly behind while clients write. I7 compares the effects of all applied records.
+            (other.epoch != status.epoch || other.applied < floor).then(|| {
+                format!("n{node} has applied {} records, and knows epoch {}", other.applied, other.epoch)
+            })
         })
     }
 

@@ -36,7 +36,7 @@ pub(super) enum Effect {
     /// The request had already taken effect at this offset.
     Repeated { first: u64 },
     /// The request is so old that its outcome is no longer known.
-    TooOld,
+    TooOld { request: SessionRequest },
 }
 
 impl RegisterMachine {
@@ -51,10 +51,10 @@ impl RegisterMachine {
             }
             (SessionDecision::Repeated(answer), _) => Effect::Repeated { first: number(&answer) },
             (SessionDecision::SessionExpired, _) => Effect::Expired,
-            (SessionDecision::TooOld, _) => Effect::TooOld,
-            (SessionDecision::Apply | SessionDecision::Nothing | SessionDecision::SessionOpened(_), _) => {
-                Effect::Nothing
+            (SessionDecision::TooOld, Operation::Write { request: Some(request), .. }) => {
+                Effect::TooOld { request: *request }
             }
+            _ => Effect::Nothing,
         };
         self.digest = roll(self.digest, effect.number());
         effect
@@ -94,7 +94,7 @@ impl Effect {
             Self::Expired => 1,
             Self::Nothing => 2,
             Self::Repeated { first } => 3 | first << 3,
-            Self::TooOld => 4,
+            Self::TooOld { .. } => 4,
         }
     }
 }

@@ -22,8 +22,8 @@ const READ_TIME: Duration = Duration::from_millis(1_500);
 #[derive(Debug, Clone)]
 pub(super) struct Reading {
     pub(super) request: Request,
-    /// Number of records that were committed when the read arrived.
-    pub(super) committed: u64,
+    /// Number of records that the read must include, as of its arrival.
+    pub(super) least: u64,
 }
 
 /// A read under a published lease, without the replica. The process may be paused between its steps.
@@ -113,11 +113,11 @@ impl World {
     fn begin_read(&mut self, node: usize, request: Request, consistency: ReadConsistency) {
         let (local, wall_ms) = self.clocks(node);
         let partition = request.partition;
-        let committed = self.ghosts[partition.index()].end();
+        let least = self.least_to_read(node, partition, consistency);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let Some(replicas) = process.replicas_mut(partition) else { return };
         match replicas.read(local, wall_ms, partition, consistency, local + READ_TIME) {
-            Ok(id) => drop(process.reads.insert(id, Reading { request, committed })),
+            Ok(id) => drop(process.reads.insert(id, Reading { request, least })),
             Err(error) => {
                 let leader = match error {
                     ReadError::NotLeader { leader, .. } => leader.as_ref().map(index),
@@ -198,7 +198,7 @@ impl World {
         let Some(process) = self.nodes[node].process.as_ref() else { return false };
         let found = process.leases.iter().find(|(key, _)| key.partition == partition);
         let Some((key, begun)) = found.filter(|(_, lease)| lease.is_valid(local)) else { return false };
-        let reading = Reading { request: request.clone(), committed: self.ghosts[partition.index()].end() };
+        let reading = Reading { request: request.clone(), least: self.ghosts[partition.index()].end() };
         let read = DirectRead { reading, key: *key, begun: begun.clone(), evaluated: None };
         self.continue_later(node, process.run, read);
         true
@@ -250,7 +250,8 @@ impl World {
     fn done(&mut self, node: usize, request: &Request, epoch: Epoch, offset: u64) -> Outcome {
         self.cover(Step::Reply);
         if request.ack() == Some(Ack::Leader) {
-            return Outcome::Written { offset };
+            self.check_written(node, request.partition, offset);
+            return Outcome::Written;
         }
         self.check_acknowledged(node, request, epoch, offset);
         Outcome::Done { epoch, offset, effect: self.ghosts[request.partition.index()].effect(offset) }

@@ -111,10 +111,12 @@ pub struct Finding {
     pub steps: u64,
     /// The violation that the mistake caused.
     pub violation: ViolationReport,
+    /// True if the seed passes without the mistake. Otherwise the seed has found a real bug, and says nothing about the mistake.
+    pub is_caused: bool,
 }
 
 /// Searches for a seed that detects `mistake`. Starts with the seed `first`, and runs at most `seeds_max`
-/// seeds of the simulated duration `time`.
+/// seeds of the simulated duration `time`. A seed that also fails without the mistake ends the search: see [`Finding::is_caused`].
 #[must_use]
 pub fn find_seed(mistake: Mistake, first: u64, seeds_max: u64, time: Duration) -> Option<Finding> {
     let options = Options { time, mistake: Some(mistake), ..Options::default() };
@@ -123,7 +125,8 @@ pub fn find_seed(mistake: Mistake, first: u64, seeds_max: u64, time: Duration) -
         let report = run(seed, &options);
         steps += report.steps;
         if let Some(violation) = report.violation {
-            return Some(Finding { seed, seeds: seed - first + 1, steps, violation });
+            let is_caused = run(seed, &Options { time, ..Options::default() }).violation.is_none();
+            return Some(Finding { seed, seeds: seed - first + 1, steps, violation, is_caused });
         }
     }
     None

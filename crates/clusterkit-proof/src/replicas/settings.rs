@@ -30,6 +30,8 @@ pub(super) struct Settings {
     pub(super) copies: u32,
     pub(super) config: Config,
     pub(super) sessions: SessionConfig,
+    /// How much later the first shard of a node sees each topology than its other shards, while faults run.
+    pub(super) shard_lag: Duration,
     pub(super) clients: usize,
     /// Average pause between two operations of a client.
     pub(super) pause: Duration,
@@ -82,6 +84,7 @@ impl Settings {
             copies,
             config: config(random),
             sessions: SessionConfig { responses_max: 8, ..SessionConfig::default() },
+            shard_lag: if random.permille(150) { random.millis(300, 2_000) } else { Duration::ZERO },
             clients: random.between(2, 4) as usize,
             pause: if random.permille(300) { random.millis(20, 100) } else { random.millis(100, 900) },
             reads_percent: random.between(20, 60),

@@ -156,9 +156,15 @@ impl World {
         key: ReplicaKey,
         token: FetchToken,
         first: u64,
-        records: Vec<Record>,
+        mut records: Vec<Record>,
     ) {
         if self.nodes[node].runs(run) {
+            // A real disk reads some time after the request, when the log may have released the records.
+            let is_released = self.nodes[node].disk.store(key).is_none_or(|store| first < store.start());
+            if is_released && self.random.permille(800) {
+                records.clear();
+            }
+            self.cover(if records.is_empty() { Step::FetchNothing } else { Step::Fetch });
             self.act(node, key.partition, |replicas, now, wall_ms| {
                 replicas.handle_fetched(now, wall_ms, key, token, first, records);
             });
@@ -327,7 +333,6 @@ impl World {
         let disk = &self.nodes[node].disk;
         let records = disk.store(key).map_or_default(|store| store.read(first, end, bytes_max));
         let run = disk.run;
-        self.cover(if records.is_empty() { Step::FetchNothing } else { Step::Fetch });
         let delay = self.disk_delay(node);
         self.after(delay, Event::Fetched { node, run, key, token, first, records });
     }

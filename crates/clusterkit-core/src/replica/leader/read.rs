@@ -145,7 +145,8 @@ impl Replica {
     /// before. A new replica may lack all data. After a restart, only a leader can confirm how much of the
     /// log is committed and may therefore have been shown.
     fn is_current(&self, cx: &Context<'_>) -> bool {
-        self.record.is_electable(cx.me) && self.commit >= self.shown_max
+        self.record.is_electable(cx.me)
+            && (self.commit >= self.shown_max || cx.makes(Mistake::AnyReadAfterRestart))
     }
 
     /// Decides whether the result of an evaluated read may be returned. `passed` is the latest time that

@@ -1,10 +1,10 @@
 //! I7: every write that was acknowledged with `ack=quorum` or `ack=all` is in C, and every request of a
-//! session took effect once, in the same way on every replica.
+//! session took effect once, in the same way on every replica. A write with `ack=leader` is on the leader's disk.
 //!
 //! Reasons: rules W3 and W7.
 
 use clusterkit_core::id::{Epoch, PartitionId};
-use clusterkit_core::replica::Ack;
+use clusterkit_core::replica::{Ack, SessionRequest};
 
 use super::super::clients::{ClientOperation, Request};
 use super::super::machine::Effect;
@@ -35,6 +35,17 @@ impl World {
         }
         if request.ack() == Some(Ack::All) {
             self.check_all_have(node, partition, offset);
+        }
+    }
+
+    /// Checks a write with `ack=leader` that a node is about to acknowledge.
+    pub(in super::super) fn check_written(&mut self, node: usize, partition: PartitionId, offset: u64) {
+        let key = self.status(node, partition).map(|status| status.key);
+        let durable = key.and_then(|key| self.nodes[node].disk.store(key)).map_or(0, |store| store.durable);
+        if durable <= offset {
+            self.violate("I7", Some(partition), || {
+                format!("n{node} acknowledges {offset} as written, but has {durable} records on its disk")
+            });
         }
     }
 
@@ -85,19 +96,38 @@ impl World {
 
     fn note_effect(&mut self, partition: PartitionId, offset: u64, effect: Effect) {
         let ghost = &mut self.ghosts[partition.index()];
-        let Effect::Applied { op, key, request } = effect else { return };
-        ghost.written[key].push((offset, op));
-        let Some(request) = request else { return };
-        if let Some(earlier) = ghost.requests.insert(request, offset) {
-            self.violate("I7", Some(partition), || {
-                format!("{request:?} took effect twice, at {earlier} and at {offset}")
-            });
+        match effect {
+            Effect::Applied { op, key, request } => {
+                ghost.written[key].push((offset, op));
+                if let Some(earlier) = request.and_then(|request| ghost.requests.insert(request, offset)) {
+                    self.violate("I7", Some(partition), || {
+                        format!("{request:?} took effect twice, at {earlier} and at {offset}")
+                    });
+                }
+            }
+            Effect::Repeated { first } => {
+                let op = ghost.op(offset).unwrap_or_default();
+                self.check_known(partition, op, first);
+            }
+            Effect::TooOld { request } => {
+                let is_later = |other: &&SessionRequest| {
+                    other.session == request.session && other.sequence > request.sequence
+                };
+                let later = ghost.requests.keys().filter(is_later).count();
+                if later < self.settings.sessions.responses_max {
+                    self.violate("I7", Some(partition), || {
+                        format!("{request:?} counts as too old after only {later} later requests")
+                    });
+                }
+            }
+            Effect::Expired | Effect::Nothing => {}
         }
     }
 
     /// Checks the response that a request had already taken effect at `first`.
     pub(in super::super) fn check_known(&mut self, partition: PartitionId, op: u64, first: u64) {
-        if self.ghosts[partition.index()].op(first) != Some(op) {
+        if !matches!(self.ghosts[partition.index()].effect(first), Some(Effect::Applied { op: applied, .. }) if applied == op)
+        {
             self.violate("I7", Some(partition), || format!("{op} did not take effect at {first}"));
         }
     }

@@ -12,7 +12,9 @@ impl World {
     pub(super) fn check_some_disk(&mut self, partition: PartitionId) {
         let Some(record) = self.control.topology.partition(partition) else { return };
         let mut holders = record.replicas.iter().filter_map(|replica| key_of(record, &replica.node));
-        if !holders.any(|(node, key)| self.has_committed(node, key)) {
+        let is_intact =
+            |node: usize, key| self.nodes[node].disk.store(key).is_none_or(|store| !store.damaged);
+        if !holders.any(|(node, key)| self.has_committed(node, key) && is_intact(node, key)) {
             self.violate("I12", Some(partition), || "no disk has all committed records".to_owned());
         }
     }

@@ -20,7 +20,7 @@ mod i13;
 mod i14;
 mod i15;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use clusterkit_core::control::Command;
 use clusterkit_core::id::{Epoch, Incarnation, NodeId, PartitionId, ReplicaUid};
@@ -47,6 +47,10 @@ pub(super) struct TruePartition {
     records: HashMap<(u64, Epoch), u64>,
     /// The leader of each epoch.
     leaders: HashMap<Epoch, (usize, Incarnation)>,
+    /// For each node: the most records that one of its reads has included.
+    shown_by_node: HashMap<usize, u64>,
+    /// The same for the leader of each epoch.
+    shown_by_leader: BTreeMap<Epoch, u64>,
     /// All records below this offset were acknowledged or shown to a client.
     pub(super) acknowledged: u64,
 }
