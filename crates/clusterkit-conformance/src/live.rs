@@ -158,12 +158,16 @@ async fn keys_are_read_and_written(with: OneClient) {
     let swap = json!({"key": "k", "value": "5", "if_version": version, "ttl_ms": 600_000});
     let version = client.ok("put", swap.clone()).await;
     assert_eq!(client.fails("put", swap, "version_mismatch").await["current"], version);
-    assert!((1..=600_000).contains(&client.ok("ttl", key()).await.as_u64().unwrap()));
+    // A case takes at most 300 s.
+    let expect_ttl =
+        async || assert!((300_000..=600_000).contains(&client.ok("ttl", key()).await.as_u64().unwrap()));
+    expect_ttl().await;
     assert_eq!(
         (client.ok("persist", key()).await, client.ok("ttl", key()).await),
         (json!(true), json!("never"))
     );
     assert_eq!(client.ok("expire", json!({"key": "k", "ttl_ms": 600_000})).await, true);
+    expect_ttl().await;
     assert_eq!(client.ok("incr", json!({"key": "k", "by": -7})).await, -2);
     assert_eq!(client.ok("append", json!({"key": "k", "value": "x"})).await, 3);
     client.fails("incr", json!({"key": "k", "by": 1}), "not_a_number").await;
@@ -172,7 +176,10 @@ async fn keys_are_read_and_written(with: OneClient) {
         (client.ok("exists", key()).await, &client.ok("get", key()).await["value"]),
         (json!(true), &json!(""))
     );
+    let update = json!({"key": "k", "value": "6", "if_exists": true});
+    client.ok("put", update.clone()).await;
     assert_eq!([client.ok("delete", key()).await, client.ok("delete", key()).await], [true, false]);
+    client.fails("put", update, "version_mismatch").await;
     client.fails("put", json!({"key": "k", "value": "x".repeat((4 << 20) + 1)}), "too_large").await;
 }
 
@@ -317,9 +324,19 @@ async fn tls_and_tokens_are_used((language, cluster): OneClient) {
     let connect = |token: &str| json!({"seeds": seeds, "ca": ca.certificate, "token": token, "deadline_ms": DEADLINE_MS});
     let error = client.fails("connect", connect("ck_wrong"), "denied").await;
     assert!(!error.to_string().contains("ck_wrong"), "{error}");
-    let unverified =
-        client.call("connect", json!({"seeds": seeds, "token": reader, "deadline_ms": 500})).await;
-    assert!(unverified.is_err(), "the client has accepted a certificate of an unknown CA");
+    for mut untrusting in [json!({}), json!({"ca": include_str!("other_ca.pem")})] {
+        (untrusting["seeds"], untrusting["token"]) = (json!(seeds), json!(reader));
+        // On a slow machine, the first deadlines pass before the handshake fails.
+        for deadline_ms in (1..).map(|attempt| 500 * attempt) {
+            untrusting["deadline_ms"] = json!(deadline_ms);
+            let refused = client.call("connect", untrusting.clone()).await;
+            let error = refused.expect_err("the client has accepted a certificate of an unknown CA");
+            if error["message"].as_str().unwrap().contains("certificate") {
+                break;
+            }
+            assert!(deadline_ms < 5_000, "the error doesn't name the certificate: {error}");
+        }
+    }
     client.ok("connect", connect(&reader)).await;
     let put = json!({"key": "secure", "value": "1", "ns": language.name});
     client.fails("put", put.clone(), "denied").await;

@@ -114,7 +114,12 @@ impl Results {
             let passed = cases.len() - failed.len();
             println!("{language:<14}{part:<16}{passed:>8}{:>8}  {}", failed.len(), failed.join(", "));
         }
-        !self.0.is_empty() && self.0.values().flatten().all(|case| case.1)
+        // The build of a client runs regardless of the filter.
+        let has_run = self.0.values().flatten().any(|case| case.0 != "build");
+        if !has_run {
+            println!("no case has run; check the filter, and install the programs that are missing");
+        }
+        has_run && self.0.values().flatten().all(|case| case.1)
     }
 }
 
@@ -149,6 +154,9 @@ async fn check_clients(options: &Options, results: &mut Results) {
             results.run((language.name, "scripted nodes"), scripted::CASES, language.clone(), filter).await;
         }
         languages.push(language);
+    }
+    if languages.is_empty() {
+        return;
     }
     let mut live_cases =
         live::CASES.iter().map(|case| case.0).chain(live::JOINT_CASES.iter().map(|case| case.0));

@@ -3,7 +3,9 @@
 mod cuts;
 mod nodes;
 mod session_reads;
+mod watches;
 mod workers;
+mod writes;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -24,11 +26,21 @@ use self::session_reads::{
     a_session_read_names_the_offset_of_an_earlier_read_of_many_keys,
     a_session_read_names_the_offset_of_an_earlier_scan, a_session_read_names_the_offset_of_the_last_write,
 };
+use self::watches::{
+    a_watch_reports_lost_changes_and_resumes_in_all_partitions, a_watch_resumes_after_its_last_position,
+};
 use self::workers::{
     a_repeated_wait_for_jobs_asks_only_for_the_remaining_time,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
+    a_worker_cancels_the_handler_when_its_lease_runs_out,
+    a_worker_counts_a_lease_from_the_start_of_its_request,
     a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
     a_worker_extends_a_lease_that_took_long_to_get, a_worker_pauses_if_its_queue_is_missing_at_once,
+};
+use self::writes::{
+    a_request_about_a_job_in_another_lane_is_not_repeated,
+    durations_of_leases_and_retries_are_sent_in_milliseconds,
+    each_kind_of_write_is_repeated_with_the_same_number,
 };
 use crate::driver::{Driver, Language, latin1};
 use crate::{Case, cases};
@@ -55,9 +67,12 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_refused_host_name_is_reported_with_the_advice_of_the_node,
     a_node_without_a_cluster_does_not_count_as_connected,
     a_token_is_not_sent_to_another_machine_without_tls,
+    the_data_of_a_secure_cluster_is_not_sent_to_another_machine_without_tls,
     writes_go_to_the_leader_with_increasing_request_numbers,
     a_write_without_a_whole_response_is_repeated_with_the_same_number,
+    each_kind_of_write_is_repeated_with_the_same_number,
     a_lease_without_a_response_is_not_repeated,
+    a_request_about_a_job_in_another_lane_is_not_repeated,
     a_rate_limited_write_gets_a_new_number_unless_it_was_perhaps_executed,
     request_numbers_in_use_stay_within_the_window,
     one_redirect_is_followed_and_then_nodes_forward_the_request,
@@ -116,8 +131,12 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_prefix_delete_is_repeated_after_a_refusal,
     a_prefix_delete_that_may_be_under_way_is_not_repeated,
     a_watch_resumes_after_its_last_position,
+    a_watch_reports_lost_changes_and_resumes_in_all_partitions,
     a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
     a_worker_extends_a_lease_that_took_long_to_get,
+    a_worker_counts_a_lease_from_the_start_of_its_request,
+    a_worker_cancels_the_handler_when_its_lease_runs_out,
+    durations_of_leases_and_retries_are_sent_in_milliseconds,
 ];
 
 async fn connect(language: &Language, cluster: &Cluster) -> Driver {
@@ -280,11 +299,27 @@ async fn seeds_that_hang_leave_time_for_the_others(language: Language) {
     retry_until_true(async || client.call("connect", options.clone()).await.is_ok()).await;
 }
 
-async fn a_token_is_not_sent_to_another_machine_without_tls(language: Language) {
-    let mut cluster = Cluster::with_reactions([]).await;
-    // Not a loopback address, but connections to it reach this machine.
+/// Gives the leader an address that isn't a loopback address, although connections to it reach this machine.
+fn move_leader_to_another_machine(cluster: &mut Cluster) {
     cluster.addrs.insert("n1", cluster.addrs["n1"].replace("127.0.0.1", "0.0.0.0"));
     cluster.publish(2, "crc16-slots", &[("n1", 1)]);
+}
+
+async fn the_data_of_a_secure_cluster_is_not_sent_to_another_machine_without_tls(language: Language) {
+    let mut cluster = Cluster::start(|_, _| Reaction::put(9).with("ck-secure", "1")).await;
+    let client = connect(&language, &cluster).await;
+    get_a(&client).await;
+    move_leader_to_another_machine(&mut cluster);
+    while client.ok("route_version", json!({})).await != 2 {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    get_a(&client).await;
+    assert_ne!(cluster.seen()[1].node, "n1");
+}
+
+async fn a_token_is_not_sent_to_another_machine_without_tls(language: Language) {
+    let mut cluster = Cluster::with_reactions([]).await;
+    move_leader_to_another_machine(&mut cluster);
     let (client, seed) = (language.driver(), format!("http://{}", cluster.addrs["n2"]));
     client.ok("connect", json!({"seeds": [seed], "token": "ck_secret", "deadline_ms": DEADLINE_MS})).await;
     get_a(&client).await;
@@ -940,27 +975,4 @@ async fn a_prefix_delete_that_may_be_under_way_is_not_repeated(language: Languag
         client.fails("delete_prefix", json!({"prefix": "u:"}), "outcome_unknown").await;
         assert_eq!(cluster.seen().len(), 2);
     }
-}
-
-async fn a_watch_resumes_after_its_last_position(language: Language) {
-    let put = |key: &str, position: Option<&str>| {
-        let mut change =
-            json!({"kind": "put", "partition": 0, "key": key, "version": 5, "value_base64": "dg=="});
-        position.into_iter().for_each(|position| change["position"] = json!(position));
-        format!("event: put\ndata: {change}\n\n")
-    };
-    let stream = |text: String| Reaction::json(&text).with("content-type", "text/event-stream");
-    // `b` and `c` are changed by one command, during which the first stream breaks off.
-    let first = format!("id: 0:5:1\n\n: alive\n\n{}{}", put("a", Some("0:6:1")), put("b", None));
-    let second = format!("id: 0:6:1\n\n{}{}", put("b", None), put("c", Some("0:7:1")));
-    let cluster = Cluster::with_reactions([stream(first), stream(second), Reaction::Hang]).await;
-    let client = connect(&language, &cluster).await;
-    client.ok("watch", json!({"prefix": ""})).await;
-    for key in ["a", "b", "c"] {
-        assert_eq!(
-            client.ok("watch_next", json!({})).await,
-            json!({"kind": "put", "key": key, "value": "v"})
-        );
-    }
-    assert_eq!([&cluster.seen()[0].body, &cluster.seen()[1].body], ["", "0:6:1"]);
 }
