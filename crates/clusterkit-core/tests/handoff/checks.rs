@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use clusterkit_core::control::{Command, ControlState};
+use clusterkit_core::control::{Command, ControlState, MemberStatus};
 use clusterkit_core::handoff::{ActivateCause, HookCall, Report, ReportKind, SealCause, Stage, Token};
 use clusterkit_core::id::{Epoch, Incarnation, PartitionId, ReplicaUid};
 use clusterkit_core::time::Instant;
@@ -279,7 +279,7 @@ impl World {
     /// When a leader's lease opens, the leader must have every write of the partition that was acknowledged
     /// up to its epoch. After an unclean election, missing writes are counted and accepted.
     fn nothing_acknowledged_is_lost(&mut self, node: usize, partition: PartitionId, epoch: Epoch) {
-        let Some(acknowledged) = self.ghost.acknowledged.get_mut(&partition) else { return };
+        let acknowledged = self.ghost.acknowledged.entry(partition).or_default();
         let held = self.nodes[node].disk.places.get(&partition).map(|place| &place.writes);
         let lacks = |write: &u64| held.is_none_or(|held| !held.contains_key(write));
         let missing = acknowledged.iter().filter(|(write, under)| **under <= epoch && lacks(write));
@@ -294,6 +294,23 @@ impl World {
             self.violate("no acknowledged write is lost", || {
                 format!("n{node} opens {partition} e{epoch} without {missing:?}")
             });
+        }
+    }
+
+    /// Every in-sync replica of a settled cluster must have all acknowledged writes, because each can be elected.
+    pub(crate) fn check_members_are_complete(&mut self) {
+        let incomplete = self.ghost.acknowledged.iter().find_map(|(partition, acknowledged)| {
+            self.topology().partition(*partition)?.in_sync.iter().find_map(|node| {
+                let held = self.nodes[index(node)].disk.places.get(partition);
+                let lacks = |write: &&u64| held.is_none_or(|held| !held.writes.contains_key(write));
+                acknowledged
+                    .keys()
+                    .find(lacks)
+                    .map(|write| format!("{node} lacks write {write} of {partition}"))
+            })
+        });
+        if let Some(text) = incomplete {
+            self.violate("no acknowledged write is lost", || text);
         }
     }
 
@@ -400,7 +417,14 @@ impl World {
                 self.ghost.elections += 1;
                 self.ghost.elections_by_position += u64::from(*by_position);
             }
-            Command::ElectUnclean { .. } => self.ghost.uncleans += 1,
+            Command::ElectUnclean { leader, statuses, .. } => {
+                self.ghost.uncleans += 1;
+                // The loss of writes is excused afterwards, so nothing else would notice a needless one.
+                let amount = |status: &MemberStatus| status.position.map(|at| (at.last_epoch, at.log_end));
+                if statuses.get(leader).and_then(amount) < statuses.values().filter_map(amount).max() {
+                    self.violate("the most complete replica is elected", || format!("{command:?}"));
+                }
+            }
             _ => {}
         }
     }

@@ -65,7 +65,10 @@ fn settings(mistake: Mistake, seed: u64) -> Settings {
 
 fn check(mistake: Mistake, rule: &str) {
     let breaks = |seed: u64| run(settings(mistake, seed), seed).violation.map(|violation| violation.rule);
-    assert!((0..SEEDS_MAX).any(|seed| breaks(seed) == Some(rule)), "{mistake:?} never broke '{rule}'");
+    let seed = (0..SEEDS_MAX).find(|seed| breaks(*seed) == Some(rule));
+    let seed = seed.unwrap_or_else(|| panic!("{mistake:?} never broke '{rule}'"));
+    // Otherwise the seed has found a real bug, and says nothing about the mistake.
+    run(Settings { mistake: None, ..settings(mistake, seed) }, seed).expect_no_violation();
 }
 
 macro_rules! seen {

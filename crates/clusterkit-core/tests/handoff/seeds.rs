@@ -85,7 +85,9 @@ pub(crate) fn run(settings: Settings, seed: u64) -> World {
             }
         }
     });
-    if !healed {
+    if healed {
+        world.check_members_are_complete();
+    } else {
         let unsettled = world.unsettled();
         world.violate("cluster recovers after the faults", || format!("{unsettled:?}"));
     }

@@ -52,7 +52,14 @@ impl World {
     /// Checks that the node has nothing to release, no hook in progress, and no data on disk that it
     /// shouldn't hold.
     fn unsettled_node(&self, node: usize) -> Option<String> {
-        let member = self.nodes[node].member()?;
+        let stage = self.topology().node(&name(node)).map(|record| record.stage);
+        let Some(member) = self.nodes[node].member() else {
+            let is_missing = self.nodes[node].process.is_some() && stage != Some(MembershipStage::Left);
+            return is_missing.then(|| format!("n{node} is not registered"));
+        };
+        if stage == Some(MembershipStage::Leaving) {
+            return Some(format!("n{node} is still leaving"));
+        }
         if member.topology.version != self.topology().version {
             return Some(format!("n{node} has not seen the newest version"));
         }
