@@ -26,7 +26,7 @@ use clusterkit_random::Random;
 ///   boundary. The same applies to the file's length.
 /// - Each change of a directory survives or not, independently of the others.
 /// - A truncation is never lost if a later write to the file survives.
-/// - A rename happens as a whole or not at all.
+/// - A rename happens as a whole or not at all. Unlike on a real disk, that of a directory is durable at once.
 ///
 /// Operations that change the disk are counted, so that a test can stop the disk after each of them:
 ///
@@ -63,7 +63,9 @@ impl SimDisk {
     /// Copies the disk with all its contents, including unsynced changes. Open files stay with the original.
     #[must_use]
     pub fn fork(&self) -> Self {
-        SimDisk { state: Arc::new(Mutex::new(self.state().clone())) }
+        let mut state = self.state().clone();
+        state.handles.clear();
+        SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
     /// Cuts the power and restarts the disk. The seed selects which unsynced changes survive. Open files
@@ -195,8 +197,11 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> Result<Box<dyn DiskFile>, DiskError> {
-        let (inode, boot) =
-            self.run(mode.operation(), path, |state| Ok((state.open(path, mode)?, state.boot)))?;
+        let (inode, boot) = self.run(mode.operation(), path, |state| {
+            let inode = state.open(path, mode)?;
+            *state.handles.entry(inode).or_default() += 1;
+            Ok((inode, state.boot))
+        })?;
         let writable = mode != OpenMode::Read;
         Ok(Box::new(SimFile { disk: self.clone(), inode, boot, writable, path: path.to_path_buf() }))
     }
@@ -269,6 +274,16 @@ struct SimFile {
     boot: u64,
     writable: bool,
     path: PathBuf,
+}
+
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        let mut state = self.disk.state();
+        if state.boot == self.boot {
+            state.handles.entry(self.inode).and_modify(|count| *count -= 1);
+            state.handles.retain(|_, count| *count > 0);
+        }
+    }
 }
 
 impl SimFile {

@@ -23,6 +23,8 @@ pub(super) struct State {
     pub(super) ignores_syncs: bool,
     pub(super) random: Random,
     pub(super) inodes: BTreeMap<InodeId, Inode>,
+    /// Number of handles of each open file. A removed file takes up space until the last one is closed.
+    pub(super) handles: BTreeMap<InodeId, usize>,
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) operations: u64,
     pub(super) stop_at: Option<u64>,
@@ -72,6 +74,7 @@ impl State {
             ignores_syncs: false,
             random: Random::new(0),
             inodes: BTreeMap::new(),
+            handles: BTreeMap::new(),
             locks: BTreeSet::new(),
             operations: 0,
             stop_at: None,
@@ -126,7 +129,7 @@ impl State {
             return fate.answer().and(Err(io::ErrorKind::StorageFull.into()));
         }
         let inode = self.inode_next;
-        if fate != OperationOutcome::Fails {
+        if self.takes_effect(fate) {
             self.inode_next += 1;
             self.inodes.insert(inode, Inode::new());
             self.rename_all(parent(path), vec![(path.to_path_buf(), Some(inode))]);
@@ -137,7 +140,7 @@ impl State {
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let fate = self.change(Operation::Remove)?;
         self.inode_of(path)?;
-        if fate != OperationOutcome::Fails {
+        if self.takes_effect(fate) {
             self.rename_all(parent(path), vec![(path.to_path_buf(), None)]);
         }
         fate.answer()
@@ -152,11 +155,17 @@ impl State {
         if parent(source) != parent(target) {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        if fate != OperationOutcome::Fails {
+        if self.takes_effect(fate) {
             let names = vec![(source.to_path_buf(), None), (target.to_path_buf(), Some(inode))];
             self.rename_all(parent(source), names);
         }
         fate.answer()
+    }
+
+    /// Returns true if a change of a directory is made. After an error, the caller can't know.
+    fn takes_effect(&mut self, fate: OperationOutcome) -> bool {
+        // The count varies the result for tests that fail one operation after the other with the same seed.
+        fate != OperationOutcome::Fails || self.random.one_in(2) == self.operations.is_multiple_of(2)
     }
 
     /// Renames a directory, durably at once or not at all.
@@ -228,7 +237,8 @@ impl State {
 
     /// Returns the free space, in bytes.
     pub(super) fn free_bytes(&self) -> u64 {
-        let used: usize = self.names.values().map(|inode| self.inodes[inode].used()).sum();
+        let inodes: BTreeSet<_> = self.names.values().chain(self.handles.keys()).collect();
+        let used: usize = inodes.into_iter().map(|inode| self.inodes[inode].used()).sum();
         self.capacity_bytes.map_or(u64::MAX, |capacity| capacity.saturating_sub(used as u64))
     }
 
@@ -256,6 +266,7 @@ impl State {
     /// Turns the power on, invalidates open files and releases locks.
     pub(super) fn boot(&mut self) {
         self.boot += 1;
+        self.handles.clear();
         self.locks.clear();
         self.faults.clear();
         self.stopped = false;

@@ -147,6 +147,8 @@ fn a_write_to_a_full_disk_is_done_in_part() {
     assert_eq!(file.write_at(4, b"56789abc").unwrap_err().kind(), ErrorKind::StorageFull);
     assert_eq!(contents(&disk, "/file").unwrap(), b"123456789a");
     disk.remove(path("/file")).unwrap();
+    assert_eq!(disk.free_bytes(path("/")).unwrap(), 0, "the file is still open");
+    drop(file);
     create(&disk, "/other", &[0; 10]);
 }
 

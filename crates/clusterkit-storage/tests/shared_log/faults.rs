@@ -21,7 +21,7 @@ const CHANGES: [Operation; 6] = [
     Operation::Write,
 ];
 
-fn assert_poisoned(log: &mut SharedLog) {
+pub(crate) fn assert_poisoned(log: &mut SharedLog) {
     assert_matches!(log.append(RED, 0, &[]), Err(ChangeError::Log(LogError::Poisoned)));
     assert_matches!(log.create(RED, 0), Err(ChangeError::Log(LogError::Poisoned)));
     assert_matches!(log.set_note(RED, b""), Err(ChangeError::Log(LogError::Poisoned)));

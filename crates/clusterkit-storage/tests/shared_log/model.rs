@@ -151,6 +151,7 @@ pub(crate) fn run(disk: &SimDisk, script: &[Step]) -> Result<SimDisk, Model> {
     for step in script {
         model.apply(step);
         if !take(disk, &mut slot, step) {
+            slot.iter_mut().for_each(crate::faults::assert_poisoned);
             return Err(model);
         }
         if matches!(step, Step::Close | Step::Kill | Step::Sync) {
