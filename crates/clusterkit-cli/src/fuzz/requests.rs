@@ -13,10 +13,11 @@ use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderValue, Request, StatusCode};
 use bytes::Bytes;
-use clusterkit::ClusterKit;
+use clusterkit::{ClusterKit, StartError};
 use clusterkit_api::access::CreatedToken;
 use clusterkit_data::Options;
 use clusterkit_server::Stores;
+use futures_util::FutureExt as _;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
@@ -76,6 +77,11 @@ pub(super) fn send(input: &[u8]) {
         node.input_count += 1;
         for request in split(input, SEPARATOR).filter_map(parse) {
             runtime.block_on(async { drop(timeout(REQUEST_TIMEOUT, node.check(request)).await) });
+        }
+        // A node catches a panic of its state machine, and stops. Later requests would only be refused.
+        if let Some(stopped) = node.ck.stopped().now_or_never() {
+            assert!(matches!(stopped, Ok(()) | Err(StartError::Removed)), "the node has failed: {stopped:?}");
+            node.input_count = INPUTS_PER_NODE;
         }
     });
 }

@@ -12,15 +12,17 @@ use clusterkit_core::control::{ControlState, InvalidState};
 use clusterkit_core::id::StoreId;
 use clusterkit_wire::versioned;
 use futures_util::{Stream, StreamExt};
+use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, Membership, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::group::ControlView;
 use super::log_worker::LogWorkerHandle;
-use super::types::{LogId, RaftEntry, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use super::types::{self, LogId, RaftEntry, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use crate::error::DataDirError;
 use crate::events::EventLog;
 use crate::node::message;
@@ -218,11 +220,16 @@ fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
     Ok(record)
 }
 
-/// Decodes `bytes` as a snapshot, as a log entry, and as the Raft messages that carry them.
+/// Decodes `bytes` as a snapshot, as a log entry, and as each Raft message and response.
 pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
+    fn decode<Request: DeserializeOwned, Response: DeserializeOwned>(bytes: &[u8]) {
+        drop((message::decode::<(StoreId, Request)>(bytes), message::decode::<Response>(bytes)));
+    }
     drop((decode_snapshot(bytes), super::log_store::decode::<RaftEntry>(bytes)));
-    drop(message::decode::<(StoreId, super::types::AppendRequest)>(bytes));
-    drop(message::decode::<(StoreId, (Vote, SnapshotMeta, Bytes))>(bytes));
+    decode::<types::AppendRequest, types::AppendResponse>(bytes);
+    decode::<types::VoteMessage, types::VoteResponse>(bytes);
+    decode::<(Vote, SnapshotMeta, Bytes), SnapshotResponse<TypeConfig>>(bytes);
+    decode::<TransferLeaderRequest<TypeConfig>, TransferLeaderResponse<TypeConfig>>(bytes);
 }
 
 /// The snapshot is unusable. Nothing changed, and a retry with the same bytes fails again.
