@@ -35,6 +35,12 @@ pub(super) async fn admit(
         let node = join.registration.node;
         return JoinResponse::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { node }));
     }
+    // A copy of a registration isn't written, because it could follow a removal that is being written.
+    if let Some(known) = topology.node(&join.registration.node)
+        && (known.store, known.boot) == (join.registration.store, join.registration.boot)
+    {
+        return JoinResponse::Joined { cluster: cluster.clone(), incarnation: known.incarnation };
+    }
     // The node that is replaced would stop, although it has only kept running for its vote.
     let replaced =
         topology.node(&join.registration.node).filter(|known| known.store != join.registration.store);
@@ -131,7 +137,7 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
     let Some(known) = topology.node(&new.node) else { return Ok(false) };
     let gone = known.liveness.is_down() || known.stage == MembershipStage::Left;
     let same_store = known.store == new.store;
-    if gone || (same_store && known.boot == new.boot) {
+    if gone {
         return Ok(false);
     }
     if known.store == shared.store {
@@ -229,6 +235,19 @@ mod tests {
         assert_eq!(cluster.node(1).shared().join(late).await, JoinResponse::TryAgain);
         assert!(cluster.node(1).topology().node(node).is_none());
         assert!(matches!(cluster.node(4).stopped().await, Err(StartError::Removed)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_of_a_registration_is_not_written() {
+        let cluster = Cluster::start(1).await;
+        cluster.until(1, "healthy", |topology| topology.health(true).is_healthy()).await;
+        let (node, shared) = (cluster.node(1), cluster.node(1).shared());
+        let before = node.protocol().control_plane().log_index_last;
+        let response = shared.join(join_request(shared)).await;
+        assert!(
+            matches!(response, JoinResponse::Joined { incarnation, .. } if incarnation == shared.incarnation())
+        );
+        assert_eq!(node.protocol().control_plane().log_index_last, before);
     }
 
     /// Sends the registration to the controller and to the other nodes, which forward it.

@@ -711,8 +711,10 @@ mod tests {
         cluster.until(1, "healthy", |topology| topology.health(true).is_healthy()).await;
         cluster.kill(3).await;
         cluster.launch([3], |builder| builder.role(crate::RaftRole::Learner)).await;
-        until(|| (1..=3).all(|number| cluster.node(number).protocol().control_plane().voters.len() == 2))
-            .await;
+        // With a shorter log than the others, node-3 would get no votes.
+        let status = |number| cluster.node(number).protocol().control_plane();
+        let is_level = |number| status(number).log_index_last == status(3).log_index_last;
+        until(|| (1..=3).all(|number| status(number).voters.len() == 2 && is_level(number))).await;
         for number in 1..=3 {
             cluster.kill(number).await;
         }

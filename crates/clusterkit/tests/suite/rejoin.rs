@@ -362,6 +362,8 @@ async fn a_cluster_restarts_after_its_members_moved_one_by_one() {
         cluster.kill(number).await;
         launch_at(&mut cluster, [number], 7100).await;
         ready(&cluster, number).await;
+        // Nodes store addresses at intervals, and two moves can take less than one.
+        tokio::time::sleep(2 * clusterkit_core::forming::SEARCH_INTERVAL).await; // tidy: the clock is paused
     }
     for number in 1..=3 {
         cluster.until(number, "healthy", healthy_with(3)).await;
