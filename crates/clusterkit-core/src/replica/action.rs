@@ -320,7 +320,7 @@ pub enum ReadError {
 pub enum ReadConsistency {
     /// Any in-sync replica may answer, from the records that it has applied. Consecutive reads from the
     /// same node never return older state, except for responses marked as stale after a restart without a
-    /// majority. Reads from different nodes may.
+    /// majority, and after a loss of data. Reads from different nodes may, and so may reads that a node forwards.
     Any,
     /// The leader answers from the records that it has applied, which include everything that earlier
     /// leaders showed to readers. A leader that was replaced while it was cut off answers, possibly with

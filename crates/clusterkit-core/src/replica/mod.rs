@@ -119,8 +119,10 @@ struct Replica {
     time_committed: (LogTime, Instant),
     applied: u64,
     /// Offset up to which an earlier run or an earlier replica of this node may have shown records to readers: the end of the
-    /// log at the start, or when the replica joined the in-sync set.
+    /// log at the start, or when the replica first joined the in-sync set.
     shown_max: u64,
+    /// True if the replica has been an untainted member of the in-sync set in this run.
+    was_electable: bool,
     /// End of the batch that is being applied, or that is being fetched in order to be applied.
     applying: Option<u64>,
     is_fetching: bool,
@@ -159,6 +161,7 @@ impl Replica {
             time_committed: (LogTime(0), now),
             applied: recovered.applied.min(recovered.log_end),
             shown_max: recovered.log_end,
+            was_electable: false,
             damaged: recovered.is_damaged(),
             log: Log::new(now, range, recovered.epochs, recovered.time_last),
             applying: None,
@@ -190,7 +193,8 @@ impl Replica {
     /// topology after a start: then there is no earlier role to continue.
     fn adopt(&mut self, cx: &Context<'_>, record: Arc<Partition>, is_first: bool) {
         let before = core::mem::replace(&mut self.record, record);
-        if self.record.is_electable(cx.me) && !before.is_electable(cx.me) {
+        if !self.was_electable && self.record.is_electable(cx.me) {
+            self.was_electable = true;
             self.shown_max = self.shown_max.max(self.log.end);
         }
         if self.record.leader.is_some() && self.installing.is_none() {

@@ -283,16 +283,29 @@ fn a_lease_is_published_while_reads_arrive_and_until_the_leader_gives_it_up() {
     assert_eq!(lab.lease("a"), None);
 }
 
-/// An earlier replica of the node may have shown records of which the new one doesn't know that they are committed.
-#[test]
-fn a_replica_that_joins_the_in_sync_set_serves_no_reads_before_it_knows_the_commit_offset() {
+/// Removes c from the in-sync set, optionally replaces its replica, and adds c again while it has an uncommitted record.
+fn with_c_added_again(is_replaced: bool) -> TestCluster {
     let mut lab = TestCluster::led_by("a", &["a", "b", "c"]);
-    lab.record(|record| record.in_sync = [node("a"), node("b")].into());
-    lab.settle();
+    lab.record(|record| {
+        record.in_sync.remove(&node("c"));
+        record.replicas[2].uid.0 += if is_replaced { 10 } else { 0 };
+    });
     lab.hold_disk("b");
     lab.write("a", "x", Ack::InSync);
     lab.settle();
-    lab.record(|record| record.in_sync = [node("a"), node("b"), node("c")].into());
+    lab.record(|record| record.in_sync.extend([node("c")]));
+    lab
+}
+
+#[test]
+fn a_replica_that_returns_to_the_in_sync_set_serves_reads_at_once() {
+    assert!(with_c_added_again(false).try_read("c", ReadConsistency::Any).is_ok());
+}
+
+/// An earlier replica of the node may have shown records of which the new one doesn't know that they are committed.
+#[test]
+fn a_new_replica_serves_no_reads_before_it_knows_the_commit_offset() {
+    let mut lab = with_c_added_again(true);
     assert!(matches!(lab.try_read("c", ReadConsistency::Any), Err(ReadError::NotLeader { .. })));
     lab.release_disk("b");
     lab.pass(1_000);
