@@ -76,6 +76,7 @@ impl World {
             return;
         }
         let settings = &self.settings;
+        self.network.jitter = settings.jitter;
         self.network.loss_permille = settings.loss;
         self.network.repeat_permille = settings.repeats;
         self.network.late_permille = settings.late;

@@ -19,20 +19,21 @@ pub(super) struct Network {
     slow_until: [Instant; SITES],
     slow_by: Duration,
     latency: Duration,
-    jitter: Duration,
+    /// Maximum random delay. It reorders messages, each of which then waits for a resend, so a follower may never keep up.
+    pub(super) jitter: Duration,
     pub(super) loss_permille: u64,
     pub(super) repeat_permille: u64,
     pub(super) late_permille: u64,
 }
 
 impl Network {
-    pub(super) fn new(latency: Duration, jitter: Duration) -> Self {
+    pub(super) fn new(latency: Duration) -> Self {
         Self {
             blocked_until: [[Instant::ORIGIN; SITES]; SITES],
             slow_until: [Instant::ORIGIN; SITES],
             slow_by: Duration::ZERO,
             latency,
-            jitter,
+            jitter: Duration::ZERO,
             loss_permille: 0,
             repeat_permille: 0,
             late_permille: 0,
@@ -84,6 +85,6 @@ impl Network {
 
     /// Ends all faults of the network.
     pub(super) fn heal(&mut self) {
-        *self = Self::new(self.latency, self.jitter);
+        *self = Self::new(self.latency);
     }
 }

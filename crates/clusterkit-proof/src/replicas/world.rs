@@ -211,7 +211,7 @@ impl World {
             steps: 0,
             steps_at_once: 0,
             nodes: (0..settings.nodes).map(|index| Node::new(index, &settings, &mut random)).collect(),
-            network: Network::new(settings.latency, settings.jitter),
+            network: Network::new(settings.latency),
             last_acks: BTreeMap::new(),
             control: Control::default(),
             controller: Controller::default(),
