@@ -2,12 +2,14 @@
 
 use std::io::{self, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 
-use super::{head, http2, read_response};
+use super::http2;
+use crate::nodes::{Client, TIMEOUT, head, probe_stream, read_response};
 
 /// Number of values of 4 MiB. They are in several partitions, so that the node also forwards requests for them.
 pub(super) const LARGE_KEYS: u32 = 6;
@@ -18,19 +20,17 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(50);
 /// How long an attacker tries to send or to receive.
 const IO_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) type Attack = (&'static str, fn(&Attacker));
+const WATCH: &str = "GET /v1/kv/watch?key=k";
+const OPEN_SESSION: &str = "POST /v1/kv/sessions?key=k";
+const GRAPH_QUERY: (&str, &str) =
+    ("POST /v1/graph/query", r#"{"find":{"count":{"of":"nodes","by":"kind"}}}"#);
+
+pub(super) type Attack = (&'static str, fn(&Attacker<'_>));
 
 pub(super) const ATTACKS: &[Attack] = &[
-    ("unread GET responses", |attacker| {
-        let get = |number| http2::request(number, &format!("/v1/kv/large-{}", number % LARGE_KEYS), None);
-        attacker.hold(attacker.public, 4, &http2_connection(100, get));
-    }),
+    ("unread GET responses", |attacker| attacker.hold(attacker.public, 4, &http2_connection(100, get))),
     ("unread BatchGet responses", |attacker| {
-        let keys =
-            |number| [b"\x0a\x07", format!("large-{}", number % LARGE_KEYS).as_bytes()].concat().repeat(8);
-        let get =
-            |number| http2::request(number, "/clusterkit.kv.v1.KvService/BatchGet", Some(&keys(number)));
-        attacker.hold(attacker.public, 4, &http2_connection(100, get));
+        attacker.hold(attacker.public, 4, &http2_connection(100, batch_get));
     }),
     ("stalled request bodies", |attacker| {
         attacker.hold(
@@ -42,12 +42,10 @@ pub(super) const ATTACKS: &[Attack] = &[
     ("strangers on the node port", |attacker| attacker.hold(attacker.node, 500, b"\0CKNODE1\x03\xff\xff")),
     ("idle connections", |attacker| attacker.hold(attacker.public, 10_500, b"")),
     ("watches", |attacker| {
-        attacker.hold(attacker.public, 1_500, head("GET /v1/kv/watch?key=k", 0).as_bytes());
+        attacker.hold(attacker.public, 1_500, head(WATCH, 0).as_bytes());
     }),
-    ("sessions", |attacker| attacker.repeat(2, "POST /v1/kv/sessions?key=k", "")),
-    ("graph queries", |attacker| {
-        attacker.repeat(60, "POST /v1/graph/query", r#"{"find":{"count":{"of":"nodes","by":"kind"}}}"#);
-    }),
+    ("sessions", |attacker| attacker.repeat(2, OPEN_SESSION, "")),
+    ("graph queries", |attacker| attacker.repeat(60, GRAPH_QUERY.0, GRAPH_QUERY.1)),
     ("HTTP/2 rapid reset", |attacker| {
         attacker.flood(&http2_connection(1_000, |number| {
             [http2::request(number, "/v1/kv/k", None), http2::reset(number)].concat()
@@ -58,14 +56,40 @@ pub(super) const ATTACKS: &[Attack] = &[
     }),
 ];
 
-pub(super) struct Attacker {
+/// Sends the requests of the attacks once, and fails unless the node accepts them. Invalid requests would cost it nothing.
+pub(super) fn check_requests(public: SocketAddr) -> io::Result<()> {
+    let mut client = Client::new(public);
+    client.request(OPEN_SESSION, b"")?;
+    client.request(GRAPH_QUERY.0, GRAPH_QUERY.1.as_bytes())?;
+    probe_stream(public, WATCH)?;
+    for request in [get, batch_get] {
+        let mut connection = TcpStream::connect_timeout(&public, TIMEOUT)?;
+        connection.set_read_timeout(Some(TIMEOUT))?;
+        connection.write_all(&http2_connection(1, request))?;
+        http2::expect_body(&mut connection)?;
+    }
+    Ok(())
+}
+
+fn get(number: u32) -> Vec<u8> {
+    http2::request(number, &format!("/v1/kv/large-{}", number % LARGE_KEYS), None)
+}
+
+fn batch_get(number: u32) -> Vec<u8> {
+    let keys = [b"\x0a\x07", format!("large-{}", number % LARGE_KEYS).as_bytes()].concat().repeat(8);
+    http2::request(number, "/clusterkit.kv.v1.KvService/BatchGet", Some(&keys))
+}
+
+pub(super) struct Attacker<'a> {
     pub(super) source: Ipv4Addr,
     pub(super) public: SocketAddr,
     pub(super) node: SocketAddr,
     pub(super) end: Instant,
+    /// Number of connections on which attackers have sent all their bytes.
+    pub(super) connection_count: &'a AtomicUsize,
 }
 
-impl Attacker {
+impl Attacker<'_> {
     /// Keeps `count` connections, on each of which it has sent `bytes` and reads nothing.
     fn hold(&self, addr: SocketAddr, count: usize, bytes: &[u8]) {
         while self.is_running() {
@@ -113,7 +137,9 @@ impl Attacker {
         connect(&socket, &addr)?;
         let mut stream = TcpStream::from(socket);
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
-        stream.write_all(bytes).map(|()| stream)
+        stream.write_all(bytes)?;
+        self.connection_count.fetch_add(1, Ordering::Relaxed);
+        Ok(stream)
     }
 
     fn is_running(&self) -> bool {

@@ -1,5 +1,7 @@
 //! The frames that hostile HTTP/2 clients send (RFC 9113).
 
+use std::io::{self, Read};
+
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -8,6 +10,8 @@ const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+/// `:status: 200` in the static table (RFC 7541, appendix A).
+const STATUS_OK: u8 = 0x88;
 
 /// Returns the start of a connection whose streams have no room for responses.
 pub(super) fn preface_with_zero_window() -> Vec<u8> {
@@ -38,6 +42,24 @@ pub(super) fn ping() -> Vec<u8> {
 pub(super) fn endless_headers(count: usize) -> Vec<u8> {
     let header = literal("x-filler", &"x".repeat(100));
     [frame(HEADERS, 0, 1, &header), frame(CONTINUATION, 0, 1, &header).repeat(count)].concat()
+}
+
+/// Reads the head of the first response. Fails unless its status is 200 and a body follows, which gRPC errors lack.
+pub(super) fn expect_body(connection: &mut impl Read) -> io::Result<()> {
+    loop {
+        let mut head = [0; 9];
+        connection.read_exact(&mut head)?;
+        let [high, middle, low, kind, flags, ..] = head;
+        let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+        connection.read_exact(&mut payload)?;
+        match kind {
+            HEADERS if payload.first() == Some(&STATUS_OK) && flags & END_STREAM == 0 => return Ok(()),
+            HEADERS | RST_STREAM => {
+                return Err(io::Error::other("the node refuses an HTTP/2 request of an attack"));
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Encodes a header whose name and value have fewer than 127 bytes (RFC 7541, 6.2.2).

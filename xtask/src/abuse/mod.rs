@@ -9,6 +9,7 @@ mod http2;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::atomic::AtomicUsize;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 use std::{env, fs};
@@ -17,7 +18,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::attacks::{ATTACKS, Attack, Attacker, LARGE_KEYS};
 use crate::idle::field;
-use crate::nodes::{self, Client, Node, TIMEOUT, head, read_response};
+use crate::nodes::{self, Client, Node, TIMEOUT};
 
 /// Default duration of all attacks together, in seconds.
 pub const SECONDS_DEFAULT: u64 = 600;
@@ -60,21 +61,24 @@ fn start(program: &Path, home: &Path) -> io::Result<Vec<Node>> {
         client
             .request("POST /v1/graph/operations", format!(r#"{{"operations":[{operations}]}}"#).as_bytes())?;
     }
+    attacks::check_requests(nodes[0].public)?;
     Ok(nodes)
 }
 
 fn attack(nodes: &[Node], duration: Duration) -> io::Result<bool> {
     // The checkpoint after the setup would count as the effect of the first attack.
-    measure(&nodes[0], &[], Instant::now() + WARM_UP);
+    measure(&nodes[0], &[], Instant::now() + WARM_UP, &AtomicUsize::new(0));
     let each = duration / (ATTACKS.len() as u32 + 2);
     let alone = ATTACKS.iter().map(|attack| (attack.0, std::slice::from_ref(attack), each));
     println!(
-        "{:<28}{:>10}{:>10}{:>10}{:>10}{:>16}",
-        "attack", "requests", "failed", "p50 ms", "p99 ms", "peak MiB"
+        "{:<28}{:>12}{:>10}{:>10}{:>10}{:>10}{:>16}",
+        "attack", "connections", "requests", "failed", "p50 ms", "p99 ms", "peak MiB"
     );
     let mut is_within_limits = true;
     for (name, attacks, duration) in alone.chain([("all together", ATTACKS, 2 * each)]) {
-        let (latencies, failed) = measure(&nodes[0], attacks, Instant::now() + duration);
+        let connections = AtomicUsize::new(0);
+        let (latencies, failed) = measure(&nodes[0], attacks, Instant::now() + duration, &connections);
+        let connections = connections.into_inner();
         let percentile =
             |percent: usize| latencies.get(latencies.len() * percent / 100).copied().unwrap_or(TIMEOUT);
         let peaks = nodes
@@ -83,8 +87,12 @@ fn attack(nodes: &[Node], duration: Duration) -> io::Result<bool> {
         let peaks = peaks.collect::<io::Result<Vec<_>>>()?;
         let shown = peaks.iter().map(|bytes| (bytes >> 20).to_string()).collect::<Vec<_>>().join("/");
         let (p50, p99) = (percentile(50).as_millis(), percentile(99).as_millis());
-        println!("{name:<28}{:>10}{failed:>10}{p50:>10}{p99:>10}{shown:>16}", latencies.len());
-        is_within_limits &= failed == 0
+        println!(
+            "{name:<28}{connections:>12}{:>10}{failed:>10}{p50:>10}{p99:>10}{shown:>16}",
+            latencies.len()
+        );
+        is_within_limits &= connections > 0
+            && failed == 0
             && percentile(99) < LATENCY_MAX
             && peaks.iter().all(|bytes| *bytes < MEMORY_BYTES_MAX);
     }
@@ -92,7 +100,7 @@ fn attack(nodes: &[Node], duration: Duration) -> io::Result<bool> {
     let deaths = events.matches(r#""node_failed""#).count();
     println!("nodes declared dead: {deaths}");
     println!(
-        "allowed: no failed request, no death, a p99 of {} ms, {} MiB",
+        "allowed: no attack without a connection, no failed request, no death, a p99 of {} ms, {} MiB",
         LATENCY_MAX.as_millis(),
         MEMORY_BYTES_MAX >> 20
     );
@@ -102,7 +110,12 @@ fn attack(nodes: &[Node], duration: Duration) -> io::Result<bool> {
 /// Runs attacks until `end`. Returns the sorted latencies of the honest client, and the number of its failed requests.
 ///
 /// A latency counts from the time at which the request was due, so that a stall counts for all requests that it delays.
-fn measure(node: &Node, attacks: &[Attack], end: Instant) -> (Vec<Duration>, usize) {
+fn measure(
+    node: &Node,
+    attacks: &[Attack],
+    end: Instant,
+    connection_count: &AtomicUsize,
+) -> (Vec<Duration>, usize) {
     thread::scope(|scope| {
         for (number, (_, attack)) in (1..).zip(attacks) {
             let attacker = Attacker {
@@ -110,6 +123,7 @@ fn measure(node: &Node, attacks: &[Attack], end: Instant) -> (Vec<Duration>, usi
                 public: node.public,
                 node: node.node,
                 end,
+                connection_count,
             };
             scope.spawn(move || attack(&attacker));
         }
