@@ -43,15 +43,32 @@ pub(crate) struct Server {
 ///
 /// `clusterkit` is the program of ClusterKit, which is never installed.
 pub(crate) fn server(system: System, clusterkit: &Path, directory: &Path) -> Result<Server, Error> {
-    let program = match package(system) {
-        None => clusterkit.to_owned(),
-        Some(package) => find(package.program, directory).map_or_else(|| install(&package, directory), Ok)?,
+    let inspect = |program: PathBuf| -> Result<Server, Error> {
+        let version = match system {
+            System::RabbitMq => rabbitmq_version(&program)?,
+            _ => first_line(&Command::new(&program).arg("--version").output()?)?,
+        };
+        Ok(Server { program, version })
     };
-    let version = match system {
-        System::RabbitMq => rabbitmq_version(&program)?,
-        _ => first_line(&Command::new(&program).arg("--version").output()?)?,
-    };
-    Ok(Server { program, version })
+    let Some(package) = package(system) else { return inspect(clusterkit.to_owned()) };
+    let is_recent =
+        |server: &Server| version_numbers(&server.version) >= version_numbers(package.version_min);
+    if let Some(found) = find(package.program, directory).map(inspect).transpose()?.filter(is_recent) {
+        return Ok(found);
+    }
+    let installed = inspect(install(&package, directory)?)?;
+    if !is_recent(&installed) {
+        let (program, version_min) = (installed.program.display(), package.version_min);
+        return Err(format!("{program} is older than {version_min}; upgrade or remove it").into());
+    }
+    Ok(installed)
+}
+
+/// Returns the parts of the first number with dots in `text`.
+fn version_numbers(text: &str) -> Vec<u32> {
+    let mut numbers = text.split(|character: char| !character.is_ascii_digit() && character != '.');
+    let version = numbers.find(|number| number.contains('.')).unwrap_or_default();
+    version.split('.').map_while(|part| part.parse().ok()).collect()
 }
 
 /// Returns the version in the name of RabbitMQ's main library. `rabbitmqctl version` would start a service.
@@ -88,4 +105,16 @@ fn first_line(output: &Output) -> Result<String, Error> {
         return Err(messages.trim().lines().last().unwrap_or("the command failed without a message").into());
     }
     Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_found_in_the_output_of_servers_and_in_those_of_packages() {
+        assert_eq!(version_numbers("nats-server: v2.10.7"), [2, 10, 7]);
+        assert_eq!(version_numbers("Redis server v=7.0.15 sha=00000000:0 bits=64"), [7, 0, 15]);
+        assert_eq!(version_numbers("5:6.0"), [6, 0]);
+    }
 }

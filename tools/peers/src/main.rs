@@ -167,6 +167,7 @@ impl Turn<'_> {
                 let (round, system) = (self.round, self.system);
                 let name = format!("{}, {clients} clients", operation.name());
                 let sample = load::measure(&peer, &servers, operation, clients, duration).await;
+                servers.check_running()?;
                 let sample = sample.map_err(|error| format!("{name}: {error}"))?;
                 eprintln!("round {round}, {}, {name}: {:.0}/s", system.name(), sample.ops_per_s);
                 let subject = Subject { operation, clients };

@@ -89,19 +89,23 @@ impl Servers {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
-            for index in 0..self.processes.len() {
-                let (name, process) = &mut self.processes[index];
-                if let Some(status) = process.try_wait()? {
-                    let log =
-                        last_lines(&fs::read_to_string(self.directory.path().join(format!("{name}.log")))?);
-                    return Err(format!("{name} ended ({status}): {log}").into());
-                }
-            }
+            self.check_running()?;
             if Instant::now() > deadline {
                 return Err(format!("not ready after {START_TIMEOUT:?}: {error}").into());
             }
             sleep(START_PAUSE).await;
         }
+    }
+
+    /// Fails if a process has ended. The other two may still serve all requests, with less work than three.
+    pub(crate) fn check_running(&mut self) -> Result<(), Error> {
+        for (name, process) in &mut self.processes {
+            if let Some(status) = process.try_wait()? {
+                let log = last_lines(&fs::read_to_string(self.directory.path().join(format!("{name}.log")))?);
+                return Err(format!("{name} ended ({status}): {log}").into());
+            }
+        }
+        Ok(())
     }
 
     /// Returns the CPU time that all processes have used so far.
@@ -156,6 +160,15 @@ fn last_lines(log: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_has_ended_is_reported_with_its_log() {
+        let mut servers = Servers::new(Path::new("sh"), &std::env::temp_dir()).expect("a directory");
+        servers.start("node-1", ["-c", "echo out of memory"]).expect("a process");
+        servers.processes[0].1.wait().expect("the process ends");
+        let error = servers.check_running().expect_err("the process has ended");
+        assert!(error.to_string().ends_with("out of memory"), "{error}");
+    }
 
     #[test]
     fn cpu_time_is_user_time_plus_system_time() {

@@ -81,7 +81,8 @@ impl System {
         match self {
             Self::ClusterKitHttp => {
                 "64 partitions with a leader each. All in-sync replicas, usually three, sync a write before \
-                 the response. Each client has its own connections."
+                 the response. Each client has its own connections. Writes have no session, which the \
+                 client libraries add so that retries are safe."
             }
             Self::ClusterKitGrpc => "As over HTTP, but clients share connections.",
             Self::Etcd => {

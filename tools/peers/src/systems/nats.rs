@@ -25,8 +25,8 @@ const CONSUMER: &str = "workers";
 
 #[derive(Debug)]
 pub(crate) struct Nats {
-    /// Port of the leader of each stream.
-    leaders: [u16; QUEUE_COUNT],
+    /// For each queue: the ports of the leaders of its stream and of its consumer, which are separate Raft groups.
+    leaders: [[u16; 2]; QUEUE_COUNT],
 }
 
 impl Peer for Nats {
@@ -47,7 +47,8 @@ impl Peer for Nats {
 
     async fn connect(&self, index: usize) -> Result<NatsClient, Error> {
         let queue = index % QUEUE_COUNT;
-        Ok(NatsClient { connection: Connection::open(self.leaders[queue]).await?, queue: queue_name(queue) })
+        let [stream, consumer] = self.leaders[queue].map(Connection::open);
+        Ok(NatsClient { stream: stream.await?, consumer: consumer.await?, queue: queue_name(queue) })
     }
 }
 
@@ -69,18 +70,17 @@ impl Nats {
             fs::write(&file, config.to_string())?;
             servers.start(&name, ["--config".as_ref(), file.as_os_str()])?;
         }
-        let mut leaders = [0; QUEUE_COUNT];
-        for (queue, leader) in leaders.iter_mut().enumerate() {
-            let node = servers.ready(async || create_stream(public[0], &queue_name(queue)).await).await?;
-            *leader = *public.get(node).ok_or("the stream has an unknown leader")?;
+        let mut leaders = [[0; 2]; QUEUE_COUNT];
+        for (queue, ports) in leaders.iter_mut().enumerate() {
+            *ports = servers.ready(async || create_stream(public, &queue_name(queue)).await).await?;
         }
         Ok(Self { leaders })
     }
 }
 
-/// Creates a stream and its consumer if they don't exist, and returns the node that leads the stream.
-async fn create_stream(port: u16, name: &str) -> Result<usize, Error> {
-    let mut connection = Connection::open(port).await?;
+/// Creates a stream and its consumer if they don't exist, and returns the ports of their leaders.
+async fn create_stream(ports: &[u16], name: &str) -> Result<[u16; 2], Error> {
+    let mut connection = Connection::open(ports[0]).await?;
     let stream = json!({
         "name": name, "subjects": [name], "retention": "workqueue", "storage": "file", "num_replicas": NODE_COUNT,
     });
@@ -88,14 +88,21 @@ async fn create_stream(port: u16, name: &str) -> Result<usize, Error> {
     let consumer =
         json!({"stream_name": name, "config": {"durable_name": CONSUMER, "ack_policy": "explicit"}});
     connection.call(&format!("CONSUMER.DURABLE.CREATE.{name}.{CONSUMER}"), &consumer).await?;
-    let stream = connection.call(&format!("STREAM.INFO.{name}"), &json!({})).await?;
-    let leader = stream["cluster"]["leader"].as_str().and_then(|leader| leader.strip_prefix("node-"));
-    Ok(leader.ok_or("the stream has no leader")?.parse()?)
+    let mut leader = async |info: String| -> Result<u16, Error> {
+        let info = connection.call(&info, &json!({})).await?;
+        let node = info["cluster"]["leader"].as_str().and_then(|leader| leader.strip_prefix("node-"));
+        Ok(*node.and_then(|node| ports.get(node.parse::<usize>().ok()?)).ok_or("there is no leader")?)
+    };
+    Ok([
+        leader(format!("STREAM.INFO.{name}")).await?,
+        leader(format!("CONSUMER.INFO.{name}.{CONSUMER}")).await?,
+    ])
 }
 
 #[derive(Debug)]
 pub(crate) struct NatsClient {
-    connection: Connection,
+    stream: Connection,
+    consumer: Connection,
     queue: String,
 }
 
@@ -103,19 +110,19 @@ impl Client for NatsClient {
     async fn send(&mut self, request: Request) -> Result<bool, Error> {
         match request {
             Request::Enqueue { job } => {
-                let stored = self.connection.request(&self.queue, &job).await?;
+                let stored = self.stream.request(&self.queue, &job).await?;
                 check(&serde_json::from_slice(&stored.payload)?)?;
             }
             Request::Take => {
                 let next = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{CONSUMER}", self.queue);
                 let wait = json!({"batch": 1, "expires": TAKE_WAIT_NS}).to_string();
-                let job = self.connection.request(&next, wait.as_bytes()).await?;
+                let job = self.consumer.request(&next, wait.as_bytes()).await?;
                 let Some(acknowledge) = job.reply_to else {
                     // 404: no message, 408: no message in time.
                     let is_empty = job.headers.contains(" 404") || job.headers.contains(" 408");
                     return if is_empty { Ok(false) } else { Err(job.headers.into()) };
                 };
-                self.connection.request(&acknowledge, b"+ACK").await?;
+                self.consumer.request(&acknowledge, b"+ACK").await?;
             }
             Request::Put { .. } | Request::Get { .. } => return Err(unsupported(&request)),
         }
