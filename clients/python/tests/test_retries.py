@@ -89,6 +89,23 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         asyncio.get_running_loop().call_soon(self.pool.release, numbers[0])
         self.assertEqual(str(await waiting), f"s1.{SESSION_WINDOW + 1}")
 
+    async def test_a_slow_opening_delays_no_write_that_has_room_and_can_be_taken_over(self) -> None:
+        numbers = [await self.claim() for _ in range(SESSION_WINDOW)]
+        is_opening = asyncio.Event()
+
+        async def hang() -> str:
+            is_opening.set()
+            return await asyncio.Future[str]()
+
+        opening = asyncio.create_task(self.pool.claim(hang))
+        await is_opening.wait()
+        first, second = asyncio.create_task(self.claim()), asyncio.create_task(self.claim())
+        asyncio.get_running_loop().call_soon(self.pool.release, numbers[0])
+        self.assertEqual(str(await asyncio.wait_for(first, 30)), f"s1.{SESSION_WINDOW + 1}")
+        self.assertFalse(second.done(), "one session is opened at a time")
+        opening.cancel()
+        self.assertEqual(str(await asyncio.wait_for(second, 30)), "s2.1")
+
     async def test_an_expired_session_is_replaced(self) -> None:
         self.pool.expire(await self.claim())
         self.assertEqual(str(await self.claim()), "s2.1")

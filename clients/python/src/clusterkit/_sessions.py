@@ -14,6 +14,11 @@ class _Session:
     next: int = 1
     in_use: deque[int] = field(default_factory=deque)  # oldest first
 
+    def claim(self) -> RequestNumber:
+        self.in_use.append(self.next)
+        self.next += 1
+        return RequestNumber(self, self.in_use[-1])
+
 
 @dataclass(frozen=True, slots=True)
 class RequestNumber:
@@ -34,36 +39,44 @@ class SessionPool:
     def __init__(self) -> None:
         self._sessions: list[_Session] = []
         self._turn = asyncio.Lock()
-        self._released = asyncio.Event()
+        self._changed = asyncio.Event()
+        self._is_opening = False
 
     async def claim(self, open_session: Callable[[], Awaitable[str]]) -> RequestNumber:
         """Returns a number. Opens a session if none has room, and waits if there are too many."""
-        if not self._turn.locked() and (number := self.try_claim()):
+        if not self._turn.locked() and (number := self._try_claim()):
             return number
         async with self._turn:
-            while not (number := self.try_claim()):
-                if len(self._sessions) < SESSIONS_PER_PARTITION_MAX:
-                    self._sessions.append(_Session(await open_session()))
-                else:
-                    self._released.clear()
-                    await self._released.wait()
-            return number
+            while not (number := self._try_claim()) and not self._may_open():
+                self._changed.clear()
+                await self._changed.wait()
+            if number:
+                return number
+            self._is_opening = True
+        # Outside the lock, so that other writes get the numbers that are released meanwhile.
+        try:
+            self._sessions.append(_Session(await open_session()))
+            return self._sessions[-1].claim()
+        finally:
+            self._is_opening = False
+            self._changed.set()
 
-    def try_claim(self) -> RequestNumber | None:
+    def _may_open(self) -> bool:
+        return not self._is_opening and len(self._sessions) < SESSIONS_PER_PARTITION_MAX
+
+    def _try_claim(self) -> RequestNumber | None:
         for session in self._sessions:
             if not session.in_use or session.next < session.in_use[0] + SESSION_WINDOW:
-                session.in_use.append(session.next)
-                session.next += 1
-                return RequestNumber(session, session.in_use[-1])
+                return session.claim()
         return None
 
     def release(self, number: RequestNumber) -> None:
         """Releases the number of a write that is never sent again."""
         number.session.in_use.remove(number.number)
-        self._released.set()
+        self._changed.set()
 
     def expire(self, number: RequestNumber) -> None:
         """Removes the session of `number`. Its other writes get the same response from the partition."""
         if number.session in self._sessions:
             self._sessions.remove(number.session)
-            self._released.set()
+            self._changed.set()
