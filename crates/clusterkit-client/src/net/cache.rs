@@ -42,9 +42,10 @@ impl Cache {
         let is_newer = routes.supersedes(&self.routes());
         if is_newer {
             let routes = Arc::new(routes);
-            self.routes.send_replace(routes.clone());
+            // The epochs of another cluster are unrelated.
+            let is_same_cluster = self.routes.send_replace(routes.clone()).cluster == routes.cluster;
             self.learned.lock().retain(|partition, learned| {
-                routes.route(*partition).is_some_and(|route| route.epoch < learned.epoch)
+                is_same_cluster && routes.route(*partition).is_some_and(|route| route.epoch < learned.epoch)
             });
         }
         is_newer
@@ -114,7 +115,31 @@ mod tests {
     use std::thread;
     use std::time::{Duration, Instant};
 
+    use clusterkit_api::cluster::{Cluster, HashConfig, Partition, Topology};
+
     use super::*;
+
+    fn routes(cluster: &str, route_version: u64) -> Routes {
+        let topology = Topology {
+            cluster: Some(Cluster { id: cluster.to_owned(), name: "x".to_owned() }),
+            route_version,
+            hash_config: Some(HashConfig::default()),
+            partitions: vec![Partition { epoch: 1, ..Partition::default() }],
+            ..Topology::default()
+        };
+        Routes::read(&serde_json::to_vec(&topology).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_hint_does_not_survive_a_switch_of_clusters() {
+        let (cache, partition) = (Cache::new(Vec::new()), PartitionId(0));
+        cache.adopt(routes("old", 1));
+        cache.learn(partition, 7, "b:1");
+        assert!(cache.adopt(routes("old", 2)));
+        assert_eq!((cache.leader(partition).as_deref(), cache.epoch(partition)), (Some("b:1"), Some(7)));
+        assert!(cache.adopt(routes("new", 1)));
+        assert_eq!((cache.leader(partition), cache.epoch(partition)), (None, Some(1)));
+    }
 
     /// With a topology from before the lock, a delayed thread could add an outdated hint after `adopt` has removed such hints.
     #[test]
