@@ -94,10 +94,10 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &Bytes) -> Option<T> {
     versioned::decode(body, VERSION..=VERSION).ok()
 }
 
-/// Decodes `bytes` as a request, a response and a notice of another node.
-pub fn decode_for_fuzzing(bytes: &Bytes) {
-    drop((decode::<Request>(bytes), decode::<Response>(bytes)));
-    crate::notice::messages(bytes).for_each(drop);
+/// Decodes `bytes` as a request, a response and a notice of another node. Returns true if they are one of these.
+pub fn decode_for_fuzzing(bytes: &Bytes) -> bool {
+    let is_notice = crate::notice::messages(bytes).count() > 0;
+    is_notice | decode::<Request>(bytes).is_some() | decode::<Response>(bytes).is_some()
 }
 
 #[cfg(test)]

@@ -48,13 +48,14 @@ fn write_files() -> SimDisk {
 }
 
 /// Each line of the input has a byte that selects a file, three with a position, and the bytes to write there. Without
-/// such bytes, the file is cut off at the position.
-pub(super) fn damage(input: &[u8]) {
+/// such bytes, the file is cut off at the position. Returns true if a file was changed.
+pub(super) fn damage(input: &[u8]) -> bool {
     let disk = Arc::new(INTACT.fork());
     let list = |dir| {
         disk.list(Path::new(dir)).expect("a directory").into_iter().map(move |name| Path::new(dir).join(name))
     };
     let paths: Vec<PathBuf> = list(LOG).chain(list(STATES)).collect();
+    let mut is_changed = false;
     for line in super::split(input, b"\n") {
         let [file, high, middle, low, bytes @ ..] = line else { continue };
         let Ok(file) = disk.open(&paths[usize::from(*file) % paths.len()], OpenMode::Write) else { continue };
@@ -62,6 +63,7 @@ pub(super) fn damage(input: &[u8]) {
             u64::from(u32::from_be_bytes([0, *high, *middle, *low])) % (file.length().expect("a file") + 1);
         if bytes.is_empty() { file.set_length(position) } else { file.write_at(position, bytes) }
             .expect("the disk works");
+        is_changed = true;
     }
     if let Ok((log, _)) = SharedLog::open(disk.clone(), Path::new(LOG), &LOG_OPTIONS) {
         let records = log.stream(STREAM).and_then(|stream| log.read(STREAM, stream.records, u64::MAX).ok());
@@ -76,4 +78,5 @@ pub(super) fn damage(input: &[u8]) {
             }
         }
     }
+    is_changed
 }

@@ -10,14 +10,16 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::extract::ConnectInfo;
-use axum::http::header::AUTHORIZATION;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use axum::http::{HeaderValue, Request, StatusCode};
 use bytes::Bytes;
 use clusterkit::{ClusterKit, StartError};
 use clusterkit_api::access::CreatedToken;
+use clusterkit_api::code;
 use clusterkit_data::Options;
 use clusterkit_server::Stores;
 use futures_util::FutureExt as _;
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
@@ -47,6 +49,17 @@ POST /v1/tokens
 /// Separates the requests of an input.
 const SEPARATOR: &[u8] = b"\n---\n";
 
+/// Errors that say that a request doesn't fit the API, regardless of the node's data.
+const MALFORMED_CODES: [code::Code; 3] =
+    [code::MALFORMED_JSON, code::METHOD_NOT_ALLOWED, code::UNKNOWN_FIELD];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Succeeded,
+    Refused,
+    Malformed,
+}
+
 struct Node {
     app: Router,
     ck: ClusterKit,
@@ -62,7 +75,9 @@ struct Node {
 ///
 /// A request with the header `authorization` comes from another machine. All others come from the node's own machine, and
 /// may do everything.
-pub(super) fn send(input: &[u8]) {
+///
+/// Returns true if no request is malformed.
+pub(super) fn send(input: &[u8]) -> bool {
     thread_local! {
         static NODE: RefCell<Option<(Node, Runtime)>> = const { RefCell::new(None) };
     }
@@ -75,15 +90,20 @@ pub(super) fn send(input: &[u8]) {
             (runtime.block_on(Box::pin(start())), runtime)
         });
         node.input_count += 1;
-        for request in split(input, SEPARATOR).filter_map(parse) {
-            runtime.block_on(async { drop(timeout(REQUEST_TIMEOUT, node.check(request)).await) });
+        let mut is_well_formed = true;
+        for request in split(input, SEPARATOR).map(parse) {
+            is_well_formed &= request.is_some_and(|request| {
+                let outcome = runtime.block_on(async { timeout(REQUEST_TIMEOUT, node.check(request)).await });
+                outcome != Ok(Outcome::Malformed)
+            });
         }
         // A node catches a panic of its state machine, and stops. Later requests would only be refused.
         if let Some(stopped) = node.ck.stopped().now_or_never() {
             assert!(matches!(stopped, Ok(()) | Err(StartError::Removed)), "the node has failed: {stopped:?}");
             node.input_count = INPUTS_PER_NODE;
         }
-    });
+        is_well_formed
+    })
 }
 
 async fn start() -> Node {
@@ -106,8 +126,8 @@ async fn start() -> Node {
 }
 
 impl Node {
-    /// Sends a request, and returns true if the request has succeeded.
-    async fn check(&mut self, mut request: Request<Bytes>) -> bool {
+    /// Sends a request, and checks the response.
+    async fn check(&mut self, mut request: Request<Bytes>) -> Outcome {
         request.headers_mut().values_mut().for_each(|value| self.fill_in(value));
         // No input has a valid signature, because the secret access key differs for each node.
         let token = self.token.token.as_bytes();
@@ -157,21 +177,33 @@ fn parse(bytes: &[u8]) -> Option<Request<Bytes>> {
     Some(request)
 }
 
-/// Sends a request and reads the whole response. Returns true if the request has succeeded.
-async fn exchange(app: &mut Router, request: Request<Bytes>) -> bool {
+/// Sends a request and reads the whole response.
+async fn exchange(app: &mut Router, request: Request<Bytes>) -> Outcome {
     let line = format!("{} {}", request.method(), request.uri());
     let Ok(response) = app.call(request.map(Body::from)).await;
     let (head, mut body) = response.into_parts();
     assert_ne!(head.status, StatusCode::INTERNAL_SERVER_ERROR, "{line}");
+    if !head.status.is_success() {
+        let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
+        let problem: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        // The router has no fallback, so it refuses an unknown route without a body.
+        let is_malformed = !head.headers.contains_key(CONTENT_TYPE)
+            || MALFORMED_CODES.iter().any(|code| problem["code"] == code.name());
+        return if is_malformed { Outcome::Malformed } else { Outcome::Refused };
+    }
     let mut last_headers = head.headers;
     while let Some(Ok(frame)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         last_headers = frame.into_trailers().unwrap_or(last_headers);
     }
-    let Some(status) = Status::from_header_map(&last_headers) else { return head.status.is_success() };
+    let Some(status) = Status::from_header_map(&last_headers) else { return Outcome::Succeeded };
     // The list of gRPC status codes requires `INTERNAL` for a malformed message.
     let is_malformed = status.message().starts_with("failed to decode Protobuf message");
     assert!(is_malformed || !matches!(status.code(), Code::Internal | Code::Unknown), "{line}: {status}");
-    status.code() == Code::Ok
+    match status.code() {
+        Code::Ok => Outcome::Succeeded,
+        Code::Internal | Code::Unimplemented => Outcome::Malformed,
+        _ => Outcome::Refused,
+    }
 }
 
 #[cfg(test)]
@@ -183,8 +215,8 @@ mod tests {
     async fn placeholders_become_the_credentials_of_a_limited_user() {
         let mut node = Box::pin(start()).await;
         let put = |ns| parse(format!("PUT /v1/kv/k?ns={ns}\nauthorization: Bearer {{token}}").as_bytes());
-        assert!(node.check(put("default").unwrap()).await);
-        assert!(!node.check(put("other").unwrap()).await);
+        assert_eq!(node.check(put("default").unwrap()).await, Outcome::Succeeded);
+        assert_eq!(node.check(put("other").unwrap()).await, Outcome::Refused);
         let mut signed = parse(include_bytes!("../../corpus/requests/signature")).unwrap();
         signed.headers_mut().values_mut().for_each(|value| node.fill_in(value));
         let Ok(response) = node.app.call(signed.map(Body::from)).await;

@@ -324,10 +324,11 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError>
     versioned::decode(body, MESSAGE_VERSION..=MESSAGE_VERSION)
 }
 
-/// Decodes `bytes` as every kind of message and record of a node, and as a certificate.
-pub fn decode_for_fuzzing(bytes: &[u8]) {
+/// Decodes `bytes` as every kind of message and record of a node, and as a certificate. Returns true if they are one of these.
+pub fn decode_for_fuzzing(bytes: &[u8]) -> bool {
+    let mut is_decoded = raft::decode_for_fuzzing(bytes);
     macro_rules! decode_as {
-        ($($body:ty),+) => { $(let _ = decode::<$body>(bytes);)+ };
+        ($($body:ty),+) => { $(is_decoded |= decode::<$body>(bytes).is_ok();)+ };
     }
     decode_as!(
         Greeting,
@@ -341,8 +342,7 @@ pub fn decode_for_fuzzing(bytes: &[u8]) {
     );
     decode_as!(ProposeResponse, AdoptionRequest, CopyNotice, Vec<Report>, Vec<Command>, Access);
     decode_as!(Positions, Vec<(PartitionId, PartitionVersion)>, Option<security::ValidTokens>);
-    raft::decode_for_fuzzing(bytes);
-    let _ = (security::node_of(&bytes.into(), ""), security::key_pin(bytes));
+    is_decoded | security::node_of(&bytes.into(), "").is_some() | security::key_pin(bytes).is_some()
 }
 
 #[cfg(test)]

@@ -220,16 +220,17 @@ fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
     Ok(record)
 }
 
-/// Decodes `bytes` as a snapshot, as a log entry, and as each Raft message and response.
-pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
-    fn decode<Request: DeserializeOwned, Response: DeserializeOwned>(bytes: &[u8]) {
-        drop((message::decode::<(StoreId, Request)>(bytes), message::decode::<Response>(bytes)));
+/// Decodes `bytes` as a snapshot, as a log entry, and as each Raft message and response. Returns true if they are one of these.
+pub(crate) fn decode_for_fuzzing(bytes: &[u8]) -> bool {
+    fn decode<Request: DeserializeOwned, Response: DeserializeOwned>(bytes: &[u8]) -> bool {
+        message::decode::<(StoreId, Request)>(bytes).is_ok() | message::decode::<Response>(bytes).is_ok()
     }
-    drop((decode_snapshot(bytes), super::log_store::decode::<RaftEntry>(bytes)));
-    decode::<types::AppendRequest, types::AppendResponse>(bytes);
-    decode::<types::VoteMessage, types::VoteResponse>(bytes);
-    decode::<(Vote, SnapshotMeta, Bytes), SnapshotResponse<TypeConfig>>(bytes);
-    decode::<TransferLeaderRequest<TypeConfig>, TransferLeaderResponse<TypeConfig>>(bytes);
+    decode_snapshot(bytes).is_ok()
+        | super::log_store::decode::<RaftEntry>(bytes).is_ok()
+        | decode::<types::AppendRequest, types::AppendResponse>(bytes)
+        | decode::<types::VoteMessage, types::VoteResponse>(bytes)
+        | decode::<(Vote, SnapshotMeta, Bytes), SnapshotResponse<TypeConfig>>(bytes)
+        | decode::<TransferLeaderRequest<TypeConfig>, TransferLeaderResponse<TypeConfig>>(bytes)
 }
 
 /// The snapshot is unusable. Nothing changed, and a retry with the same bytes fails again.
