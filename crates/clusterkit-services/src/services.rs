@@ -123,46 +123,66 @@ fn respond<Q: ServiceRequest, R: ServiceResponse>(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use clusterkit_api::graph::{ElementId, GraphOperation, Layout};
+    use clusterkit_api::kv::{Change, Write};
+    use clusterkit_api::queue::QueueName;
+    use clusterkit_core::hash::KeyHash;
+
     use super::*;
 
-    fn may_grow(command: &Bytes) -> bool {
-        Services::new().may_grow(command)
+    fn may_grow(command: &impl ServiceRequest) -> bool {
+        Services::new().may_grow(&command.encode(&Namespace::default()))
     }
 
     #[test]
-    fn commands_that_only_remove_are_allowed_on_a_full_disk() {
-        use clusterkit_api::kv::{Change, KvCommand, Write};
-        let kv = |command: KvCommand| may_grow(&command.encode(&Namespace::default()));
-        assert!(kv(KvCommand::Write(Write::put("a", "b"))));
-        assert!(kv(KvCommand::Batch(vec![Write::delete("a"), Write::put("a", "b")])));
-        assert!(!kv(KvCommand::Batch(vec![Write::delete("a"), Write::new("b", Change::Persist)])));
-        assert!(!kv(KvCommand::Write(Write::delete("a"))));
-        assert!(!kv(KvCommand::Sweep { entries_max: 1 }));
+    fn keys_can_be_removed_but_not_written_on_a_full_disk() {
+        let change = |change| Write::new("a", change);
+        for write in [
+            Write::put("a", "b"),
+            change(Change::Append("b".into())),
+            change(Change::Increment { by: 1 }),
+            change(Change::Decrement { by: 1 }),
+        ] {
+            assert!(may_grow(&KvCommand::Batch(vec![Write::delete("a"), write.clone()])), "{write:?}");
+            assert!(may_grow(&KvCommand::Write(write)));
+        }
+        for command in [
+            KvCommand::Batch(vec![Write::delete("a"), change(Change::Check), change(Change::Persist)]),
+            KvCommand::DeletePrefix { prefix: "a".into(), entries_max: 1 },
+            KvCommand::Sweep { entries_max: 1 },
+            KvCommand::Write(Write::delete("a")),
+        ] {
+            assert!(!may_grow(&command), "{command:?}");
+        }
+    }
 
-        let queue =
-            |command: clusterkit_api::queue::QueueCommand| may_grow(&command.encode(&Namespace::default()));
-        let name = || clusterkit_api::queue::QueueName::new("jobs").expect("a name");
-        assert!(queue(clusterkit_api::queue::QueueCommand::Enqueue {
-            queue: name(),
-            jobs: Vec::new(),
-            lanes: None
-        }));
-        assert!(!queue(clusterkit_api::queue::QueueCommand::Ack(Vec::new())));
-        assert!(!queue(clusterkit_api::queue::QueueCommand::Purge(name())));
+    #[test]
+    fn workers_and_operators_can_empty_a_queue_on_a_full_disk() {
+        let queue = || QueueName::new("jobs").expect("a name");
+        assert!(may_grow(&QueueCommand::Enqueue { queue: queue(), jobs: Vec::new(), lanes: None }));
+        for command in [
+            QueueCommand::Ack(Vec::new()),
+            QueueCommand::Cancel(Vec::new()),
+            QueueCommand::Delete(queue()),
+            QueueCommand::Extend { jobs: Vec::new(), visibility: Duration::from_secs(1) },
+            QueueCommand::Lease { queue: queue(), jobs_max: 1, visibility: None, lanes: None },
+            QueueCommand::Nack { jobs: Vec::new(), reason: String::new(), delay: None, random: 0 },
+            QueueCommand::Purge(queue()),
+            QueueCommand::PurgeDead { queue: queue(), jobs_max: 1 },
+            QueueCommand::Tick,
+        ] {
+            assert!(!may_grow(&command), "{command:?}");
+        }
+    }
 
-        let graph = |operations: Vec<clusterkit_api::graph::GraphOperation>| {
-            let layout = clusterkit_api::graph::Layout {
-                key_hash: clusterkit_core::hash::KeyHash::default(),
-                partition_count: 1,
-            };
-            may_grow(
-                &clusterkit_api::graph::GraphCommand::Execute { operations, layout }
-                    .encode(&Namespace::default()),
-            )
-        };
-        let id = clusterkit_api::graph::ElementId::random();
-        let remove = clusterkit_api::graph::GraphOperation::DeleteNode { id: id.clone(), expect: None };
-        assert!(!graph(vec![remove.clone()]));
-        assert!(graph(vec![remove, clusterkit_api::graph::GraphOperation::create_node([("name", "ann")])]));
+    #[test]
+    fn graph_nodes_can_be_removed_but_not_created_on_a_full_disk() {
+        let layout = Layout { key_hash: KeyHash::default(), partition_count: 1 };
+        let execute = |operations| GraphCommand::Execute { operations, layout };
+        let remove = GraphOperation::DeleteNode { id: ElementId::random(), expect: None };
+        assert!(!may_grow(&execute(vec![remove.clone()])));
+        assert!(may_grow(&execute(vec![remove, GraphOperation::create_node([("name", "ann")])])));
     }
 }

@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn each_line_becomes_a_put_operation() {
         let check = |fields: &str| {
-            let line: Line = serde_json::from_str(&format!("{{{fields}}}")).expect("a line");
+            let line = Line::parse(format!("{{{fields}}}").as_bytes()).expect("a line");
             assert_eq!(serde_json::to_string(&line).expect("JSON"), format!("{{{fields}}}"));
             let operation = serde_json::to_string(&operation(&line)).expect("JSON");
             assert_eq!(operation, format!(r#"{{"op":"put",{fields}}}"#));
@@ -121,8 +121,7 @@ mod tests {
     #[test]
     fn lines_that_a_node_would_refuse_are_invalid() {
         let check = |text: &str, expect: &str| {
-            let line: Line = serde_json::from_str(text).expect("a line");
-            assert_eq!(line.check().expect_err("refused").to_string(), expect);
+            assert_eq!(Line::parse(text.as_bytes()).expect_err("refused").to_string(), expect);
         };
         check(r#"{"value_base64":""}"#, "exactly one of `key` and `key_base64` is required");
         check(

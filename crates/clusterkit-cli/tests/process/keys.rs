@@ -47,6 +47,7 @@ fn errors_of_commands_say_how_to_continue() {
     check(2, &["kv", "incr", "k", "--by", "1.5"], "expected an integer");
     check(1, &["kv", "put", "k", "x", "--ttl", "0s"], "invalid time to live");
     check(1, &["kv", "put", "k", "x", "--if-version", "1"], "not the expected version");
+    check(1, &["kv", "del", "k", "--if-version", "1"], "not the expected version");
     check(1, &["kv", "incr", "k"], "isn't a 64-bit integer");
     check(1, &["kv", "put", "none", "x", "--if-version", "1"], "there is no such key");
     assert_eq!(done(&plan, &["kv", "get", "k"]), "text");

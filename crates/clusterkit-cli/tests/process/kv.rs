@@ -272,6 +272,9 @@ fn commands_read_write_export_and_import_keys() {
     let file = file.display().to_string();
     assert_eq!(fine(&plan.ask(&["kv", "import", &file, "--ns", "copy"])), "3 keys imported\n");
     assert_eq!(fine(&plan.ask(&["kv", "get", "user:1", "--ns", "copy"])), "Ada");
+    let copied = plan.ask(&["kv", "export", "--ns", "copy"]);
+    assert!(exported.contains("expires_at_ms"), "{exported}");
+    assert_eq!(fine(&copied), exported, "the copy has the same values and expiry times");
     assert_eq!(fine(&plan.ask(&["kv", "del", "--prefix", "user:", "--ns", "copy"])), "1 key removed\n");
     assert_eq!(fine(&plan.ask(&["kv", "get", "user:1"])), "Ada", "the other namespace is unchanged");
     std::fs::write(&file, "{}\n").expect("written");

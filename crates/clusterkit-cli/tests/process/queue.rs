@@ -322,17 +322,17 @@ fn a_worker_runs_a_command_for_each_job_and_repeats_failed_ones() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     for number in 1..=3 {
-        fine(&plan.http, "POST", "/v1/queues/work/enqueue", &json!({ "payload": number }));
+        fine(&plan.http, "POST", "/v1/queues/work/enqueue?ns=other", &json!({ "payload": number }));
     }
     // The second job fails at its first attempt.
     let script = "read n; [ $n != 2 ] || [ $CK_JOB_TRIES != 1 ] || { echo no >&2; exit 3; }; echo did $n";
-    let args = ["queue", "worker", "work", "--exec", script, "--url", &plan.http];
+    let args = ["queue", "worker", "work", "--ns", "other", "--exec", script, "--url", &plan.http];
     let mut worker = Running::start(clusterkit(&args), home.path(), "worker");
     for number in [1, 2, 3] {
         worker.wait_for(&format!("did {number}"));
     }
     eventually("all jobs to be acknowledged", || {
-        let shown = fine(&plan.http, "GET", "/v1/queues/work", &Value::Null);
+        let shown = fine(&plan.http, "GET", "/v1/queues/work?ns=other", &Value::Null);
         (shown["totals"]["acked"] == 3 && shown["totals"]["nacked"] == 1).then_some(())
     });
     assert!(worker.terminate().success(), "the worker stops cleanly on SIGTERM");

@@ -369,6 +369,10 @@ fn unread_responses_use_up_only_the_share_of_their_client() {
     let unread: Vec<_> = std::iter::from_fn(begin).take(8).collect();
     assert!((1..=4).contains(&unread.len()), "{} responses of at least 28 MiB", unread.len());
     assert_eq!(ask(&plan.http, "GET", "/livez", &[], "").status(), 200);
+    // The client would repeat a batch that is refused as a whole, and count twice.
+    let mixed = body.replacen('[', r#"[{"op":"incr","key":"n"},"#, 1);
+    let response = ask(&plan.http, "POST", "/v1/kv/batch", &[], &mixed);
+    assert_eq!(response.json()["results"][0]["number"], 1);
     drop(unread);
     crate::harness::eventually("the memory is free", begin);
 }

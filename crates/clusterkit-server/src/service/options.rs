@@ -240,6 +240,26 @@ mod tests {
     }
 
     #[test]
+    fn grpc_options_select_the_requested_durability_and_consistency() {
+        let ack = |ack: v1::Ack| {
+            let options = v1::WriteOptions { ack: ack.into(), ..v1::WriteOptions::default() };
+            grpc_write("", Some(options)).expect("valid").request.ack
+        };
+        assert_eq!(
+            [v1::Ack::Leader, v1::Ack::Quorum, v1::Ack::All].map(ack),
+            [Ack::Leader, Ack::InSync, Ack::All]
+        );
+        let read = |read: v1::Read| {
+            let options = v1::ReadOptions { read: read.into(), ..v1::ReadOptions::default() };
+            grpc_read("", Some(options)).expect("valid").request.read
+        };
+        assert_eq!(read(v1::Read::Unspecified), ReadConsistency::Linearizable);
+        assert_eq!(read(v1::Read::Linearizable), ReadConsistency::Linearizable);
+        assert_eq!(read(v1::Read::Leader), ReadConsistency::Leader);
+        assert_eq!(read(v1::Read::Any), ReadConsistency::Any);
+    }
+
+    #[test]
     fn grpc_options_have_the_same_defaults_and_refuse_unknown_values() {
         assert_eq!(grpc_write("", None).expect("valid").request, CallOptions::default().request);
         let write = |ack, route| Some(v1::WriteOptions { ack, route, ..v1::WriteOptions::default() });

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::NODES;
 use super::dead_partitions::{DEAD, call, create_edge, create_nodes, incoming_edge_count, kill, names};
-use super::queue_http::{request, request_to, send, serve_with};
+use super::queue_http::{request, request_to, send, serve, serve_with};
 
 /// Forms a cluster whose partitions need both of their replicas. Replicas aren't replaced, as if each copy took very long.
 fn formed() -> Cluster<ClusterKit> {
@@ -133,4 +133,16 @@ fn leases_do_not_wait_for_blocked_lanes() {
     assert!(leased_count > 0);
     revive(&mut cluster);
     assert_eq!(ready_count(&mut cluster, "jobs"), 64 - leased_count);
+}
+
+#[test]
+fn a_dead_replica_blocks_only_writes_with_ack_all() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(NODES);
+    cluster.kill(3);
+    cluster.run_for(Duration::from_secs(5));
+    let put = |ack| request_to("PUT", &format!("/v1/kv/a?ack={ack}"), "1");
+    let refused = cluster.request(1, put("all")).unwrap().unwrap();
+    assert!(String::from_utf8_lossy(refused.body()).contains("not_all_replicas"), "{refused:?}");
+    send(&mut cluster, put("quorum"));
 }

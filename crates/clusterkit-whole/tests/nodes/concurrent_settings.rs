@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit_api::graph::PropertyIndex;
-use clusterkit_api::queue::{QueueName, QueueSetting, RateLimit};
+use clusterkit_api::queue::{Millis, QueueName, QueueSetting, RateLimit};
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Progress};
@@ -55,12 +55,14 @@ async fn configure(node: Node, name: QueueName, change: QueueSetting) -> Result<
 
 #[test]
 fn lanes_agree_after_concurrent_changes_of_settings() {
-    use QueueSetting::{Lanes, Paused};
+    use QueueSetting::{Lanes, Paused, RetriesMax, Visibility};
     let rate = |capacity| QueueSetting::Rate(Some(RateLimit { capacity, refill_millis: 1_001 }));
     let races = [
         (Lanes(1), [Paused(true), Lanes(2)]),
         (Lanes(1), [rate(9), Lanes(2)]),
         (rate(99), [Lanes(2), Lanes(3)]),
+        (RetriesMax(7), [Lanes(2), Lanes(3)]),
+        (Visibility(Millis(Duration::from_secs(7))), [Lanes(2), Lanes(3)]),
         (Lanes(2), [Paused(true), Paused(false)]),
         (Lanes(2), [rate(9), rate(99)]),
     ];
@@ -80,6 +82,8 @@ fn lanes_agree_after_concurrent_changes_of_settings() {
                     let all = node.queue.everything(partition, &options).await.unwrap();
                     let lane = all.into_iter().find(|(_, queue, _)| *queue == name).unwrap().2.settings;
                     assert_eq!(lane.is_paused, whole.is_paused, "{name}");
+                    assert_eq!(lane.retries_max, whole.retries_max, "{name}");
+                    assert_eq!(lane.visibility, whole.visibility, "{name}");
                     assert!(capacity(lane.rate).abs_diff(capacity(whole.rate) / whole.lanes) <= 1, "{name}");
                 }
             };

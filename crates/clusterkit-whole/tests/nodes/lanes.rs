@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use clusterkit::{ClusterKit, PartitionId};
 use clusterkit_api::queue::limits::LANES_MAX;
 use clusterkit_api::queue::{NewJob, QueueName, QueueRefusal, QueueSetting};
@@ -10,6 +11,7 @@ use clusterkit_data::WriteError;
 use clusterkit_services::queue::LeaseRequest;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Progress};
+use hyper::Request;
 use serde_json::Value;
 
 use super::queue_http::{lane_leader, request, request_to, send, serve, serve_with, with_lanes};
@@ -211,6 +213,26 @@ fn an_enqueue_is_not_refused_for_good_while_a_lane_may_have_jobs_of_an_earlier_a
     }
 }
 
+/// Opens a session, and returns its first request.
+fn enqueue_in_session(cluster: &mut Cluster<ClusterKit>) -> Request<Bytes> {
+    let opened = send(cluster, request_to("POST", "/v1/kv/sessions?key=jobs", ""));
+    let opened: Value = serde_json::from_str(&opened).unwrap();
+    let mut enqueue = request("POST", "/enqueue", r#"{"payload":1}"#);
+    let number = format!("{}.1", opened["session"].as_str().unwrap());
+    enqueue.headers_mut().insert("ck-request", number.parse().unwrap());
+    enqueue
+}
+
+#[test]
+fn a_repeated_enqueue_goes_to_the_same_lane_at_any_node() {
+    let mut cluster = with_lanes(2);
+    let enqueue = enqueue_in_session(&mut cluster);
+    for node in (1..=NODES).flat_map(|node| [node; 2]) {
+        assert!(cluster.request(node, enqueue.clone()).unwrap().unwrap().status().is_success());
+    }
+    assert!(send(&mut cluster, request("GET", "/stats", "")).contains(r#""ready":1,"#));
+}
+
 #[test]
 fn a_node_that_does_not_know_the_lanes_accepts_a_repeated_enqueue_of_an_expired_session() {
     let restart_after = |cluster: &mut Cluster<ClusterKit>, minutes| {
@@ -222,11 +244,7 @@ fn a_node_that_does_not_know_the_lanes_accepts_a_repeated_enqueue_of_an_expired_
     let mut cluster = Cluster::new(1, serve);
     cluster.form(1);
     send(&mut cluster, request("PUT", "", r#"{"lanes":2}"#));
-    let opened = send(&mut cluster, request_to("POST", "/v1/kv/sessions?key=jobs", ""));
-    let opened: Value = serde_json::from_str(&opened).unwrap();
-    let mut enqueue = request("POST", "/enqueue", r#"{"payload":1}"#);
-    let number = format!("{}.1", opened["session"].as_str().unwrap());
-    enqueue.headers_mut().insert("ck-request", number.parse().unwrap());
+    let enqueue = enqueue_in_session(&mut cluster);
     restart_after(&mut cluster, 9);
     // The node learns the number of lanes, so the enqueue doesn't renew its session.
     send(&mut cluster, request("GET", "/stats", ""));

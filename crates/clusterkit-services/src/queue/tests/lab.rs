@@ -23,7 +23,7 @@ pub(super) struct Lab {
     store: MemoryStore,
     pub(super) offset: u64,
     pub(super) now: u64,
-    events: Vec<QueueEvent>,
+    pub(super) events: Vec<(Namespace, QueueEvent)>,
 }
 
 impl Lab {
@@ -42,7 +42,7 @@ impl Lab {
             answers
                 .push(Services::new().apply(&entry, &mut state).expect("reading from memory doesn't fail"));
             let events = state.take_events();
-            self.events.extend(events.iter().map(|event| QueueEvent::decode(event).expect("an event").1));
+            self.events.extend(events.iter().map(|event| QueueEvent::decode(event).expect("an event")));
             self.offset += 1;
             self.now = *time;
         }

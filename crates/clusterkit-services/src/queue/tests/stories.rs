@@ -3,14 +3,15 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use clusterkit_api::{Namespace, ServiceRequest as _};
 use clusterkit_core::replica::LogTime;
 
 use super::lab::{Lab, held, name};
 use crate::queue::JobSelection;
 use crate::queue::limits::{DUE_MAX, KEY_LIFETIME, REQUEST_KEY};
 use crate::queue::{
-    EnqueuedJob, JobId, JobState, NewJob, PeekRequest, QueueCommand, QueueQuery, QueueQueryResult,
-    QueueRefusal, QueueResponse, QueueSetting, RateLimit, SettleOutcome,
+    EnqueuedJob, JobId, JobState, NewJob, PeekRequest, QueueCommand, QueueEvent, QueueQuery,
+    QueueQueryResult, QueueRefusal, QueueResponse, QueueSetting, RateLimit, SettleOutcome,
 };
 
 #[test]
@@ -120,6 +121,17 @@ fn an_event_is_sent_when_jobs_become_ready() {
     lab.now = 5;
     lab.run(&QueueCommand::Tick);
     assert_eq!((lab.woken(), lab.ask(&QueueQuery::Due)), (1, QueueQueryResult::Due(None)));
+}
+
+#[test]
+fn a_tick_wakes_the_workers_of_other_namespaces() {
+    let (mut lab, other) = (Lab::default(), Namespace::new("other").expect("a name"));
+    let jobs = vec![NewJob { delay: Duration::from_millis(5), ..NewJob::new("a") }];
+    lab.batch(&[(0, QueueCommand::Enqueue { queue: name("jobs"), jobs, lanes: None }.encode(&other))]);
+    lab.events.clear();
+    lab.now = 5;
+    lab.run(&QueueCommand::Tick);
+    assert_eq!(lab.events, [(other, QueueEvent::Ready(name("jobs")))]);
 }
 
 #[test]
