@@ -5,9 +5,11 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 
 use clusterkit_core::id::{NodeId, PartitionId};
-use clusterkit_core::topology::{Node, TopologyEvent};
+use clusterkit_core::topology::{EpochOrigin, Node, TopologyEvent};
 
-use super::{Activate, CatchUp, Context, HookResult, PartitionHandler, Prepare, Release, Seal};
+use super::{
+    Activate, ActivateCause, CatchUp, Context, HookResult, PartitionHandler, Prepare, Release, Seal,
+};
 use crate::handle::ClusterKit;
 use crate::net::BoxFuture;
 
@@ -198,6 +200,10 @@ impl PartitionHandler for PartitionHooks {
     }
 
     async fn activate(&self, stage: Activate) -> HookResult {
+        // After an accepted data loss, a replica leads without `catch_up`.
+        if stage.cause == ActivateCause::Elected(EpochOrigin::Unclean) {
+            self.copy(stage.context.clone(), stage.partition, None).await?;
+        }
         (self.elected)(stage.context.ck, stage.partition, ()).await
     }
 

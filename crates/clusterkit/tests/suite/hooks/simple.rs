@@ -1,6 +1,7 @@
 //! The simple alternatives to a handler: `on_partition_change`, and separate hooks.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use clusterkit::hooks::PartitionHooks;
 use clusterkit::testing::Cluster;
@@ -145,4 +146,21 @@ async fn a_replaced_replica_is_removed_before_it_is_added() {
         ["removed", "added"].map(|what| format!("node-{leader} sees that node-{follower} was {what}"));
     let calls = calls.take();
     assert!(in_order(&calls, &expect), "{calls:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_has_no_new_owner_and_is_assigned_again_before_it_leads() {
+    let (calls, mut cluster) = (Calls::default(), Cluster::new());
+    cluster.launch([1], |builder| builder.expect(1).partitions(1).partition_hooks(recording(&calls))).await;
+    cluster.ready(1).await.expect("node is ready");
+    led(&cluster).await;
+    calls.take();
+    let ck = cluster.node(1);
+    ck.protocol().report_damaged(P, ck.topology().partitions[0].replicas[0].uid);
+    cluster.until(1, "no node leads", |topology| topology.partitions[0].leader.is_none()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    assert_eq!(calls.take(), ["node-1 no longer leads", "node-1 leaves the partition to nobody"]);
+    ck.admin().accept_loss(&[P]).await.expect("the data is lost");
+    led(&cluster).await;
+    assert_eq!(calls.take(), ["node-1 copies from nobody", "node-1 leads"]);
 }
