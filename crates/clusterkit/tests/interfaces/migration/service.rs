@@ -9,7 +9,7 @@ use clusterkit::testing::Cluster;
 use clusterkit::{NodeId, PartitionId, Topology};
 use clusterkit_wire::grpc::migration::v1;
 use clusterkit_wire::grpc::migration::v1::migration_service_client::MigrationServiceClient;
-use futures_util::stream;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -92,6 +92,15 @@ impl World {
         }
     }
 
+    async fn begin_epoch(&self) {
+        let source = NodeId::new(&self.fence.source).unwrap();
+        self.cluster.node(number(&source)).protocol().report_stalled(P).await.unwrap();
+        let is_new = |topology: &Topology| topology.partition(P).unwrap().epoch.0 > self.fence.epoch;
+        for number in 1..=3 {
+            self.cluster.until(number, "a new epoch begins", is_new).await;
+        }
+    }
+
     async fn stream(&mut self, fence: v1::Fence) -> Result<tonic::Streaming<v1::KeyValue>, Status> {
         let request =
             v1::StreamRequest { partition: P.0, fence: Some(fence), ..v1::StreamRequest::default() };
@@ -151,11 +160,7 @@ async fn a_running_copy_is_aborted_when_a_new_epoch_begins() {
     let mut world = World::new(SourceRole::Leader, TestStore::with(1, KEYS)).await;
     let mut messages = world.stream(world.fence.clone()).await.unwrap();
     messages.message().await.unwrap().unwrap();
-    let source = NodeId::new(&world.fence.source).unwrap();
-    let epoch = world.fence.epoch;
-    world.cluster.node(number(&source)).protocol().report_stalled(P).await.unwrap();
-    let anew = |topology: &Topology| topology.partition(P).unwrap().epoch.0 > epoch;
-    world.cluster.until(number(&source), "a new epoch begins", anew).await;
+    world.begin_epoch().await;
     assert_eq!(end_of(messages).await, Code::Aborted);
 }
 
@@ -170,6 +175,21 @@ async fn a_copy_from_a_follower_is_aborted_when_the_follower_loses_its_data() {
     assert_eq!(end_of(messages).await, Code::Aborted);
     let asked_knowingly = world.stream(world.fence_from(&source)).await.unwrap();
     assert_eq!(end_of(asked_knowingly).await, Code::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_that_was_deleted_during_its_read_does_not_complete_the_copy() {
+    let mut world = World::new(SourceRole::Follower, TestStore::with(1, KEYS)).await;
+    let (source, store) = (world.fence.target.clone(), Arc::clone(&world.store));
+    let blocked = store.block_reads().await;
+    let messages = world.stream(world.fence_from(&source)).await.unwrap();
+    // The copy is polled first, so its read begins before the loss.
+    let (end, ()) = tokio::join!(biased; end_of(messages), async {
+        world.lose_replica(&source).await;
+        store.clear(P).await.unwrap();
+        drop(blocked);
+    });
+    assert_eq!((end, store.read_after(P).len()), (Code::Aborted, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,4 +263,21 @@ async fn data_sent_under_an_old_epoch_is_refused() {
     let refused = world.receive(messages(&old, KEYS)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Aborted, "{refused}");
     assert!(world.store.entries(P).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_stores_nothing_more_after_a_new_epoch_has_begun() {
+    let world = World::new(SourceRole::Follower, TestStore::default()).await;
+    let mut early = messages(&world.fence, KEYS);
+    let late = early.split_off(2);
+    let (resume, resumed) = tokio::sync::oneshot::channel();
+    let late = stream::once(resumed.map(|_| stream::iter(late))).flatten();
+    let mut client = world.client.clone();
+    let (response, ()) = tokio::join!(biased; client.receive_partition(stream::iter(early).chain(late)), async {
+        tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+        world.begin_epoch().await;
+        resume.send(()).unwrap();
+    });
+    assert!(!response.expect("the copy was admitted").into_inner().success);
+    assert!(world.store.entries(P).len() <= 1);
 }

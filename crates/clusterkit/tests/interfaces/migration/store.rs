@@ -8,11 +8,15 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::migration::{Entry, Page, PartitionStore, Size};
+use tokio::sync::{RwLock, RwLockWriteGuard};
 
 type Entries = BTreeMap<Bytes, Entry>;
 
 #[derive(Debug, Default)]
-pub(crate) struct TestStore(Mutex<Inner>);
+pub(crate) struct TestStore {
+    inner: Mutex<Inner>,
+    reads: RwLock<()>,
+}
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -33,28 +37,33 @@ impl TestStore {
         };
         let entries: Entries = (0..keys).map(entry).map(|entry| (entry.key.clone(), entry)).collect();
         let store = Self::default();
-        store.0.lock().unwrap().partitions =
+        store.inner.lock().unwrap().partitions =
             (0..partitions).map(|number| (PartitionId(number), entries.clone())).collect();
         store
     }
 
     /// Lets `works` more reads and writes succeed, and the next `fails` fail.
     pub(crate) fn fail(&self, works: usize, fails: usize) {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.inner.lock().unwrap();
         (inner.works, inner.fails) = (works, fails);
     }
 
+    /// Lets reads wait until the result is dropped.
+    pub(crate) async fn block_reads(&self) -> RwLockWriteGuard<'_, ()> {
+        self.reads.write().await
+    }
+
     pub(crate) fn fails_left(&self) -> usize {
-        self.0.lock().unwrap().fails
+        self.inner.lock().unwrap().fails
     }
 
     pub(crate) fn entries(&self, partition: PartitionId) -> Entries {
-        self.0.lock().unwrap().partitions.get(&partition).cloned().unwrap_or_default()
+        self.inner.lock().unwrap().partitions.get(&partition).cloned().unwrap_or_default()
     }
 
     /// Returns the keys after which pages of a partition were read, in order.
     pub(crate) fn read_after(&self, partition: PartitionId) -> Vec<Option<Bytes>> {
-        let inner = self.0.lock().unwrap();
+        let inner = self.inner.lock().unwrap();
         inner.read_after.iter().filter(|(of, _)| *of == partition).map(|(_, after)| after.clone()).collect()
     }
 }
@@ -75,7 +84,8 @@ impl PartitionStore for TestStore {
     type Error = io::Error;
 
     async fn read(&self, page: &Page) -> io::Result<Vec<Entry>> {
-        let mut inner = self.0.lock().unwrap();
+        drop(self.reads.read().await);
+        let mut inner = self.inner.lock().unwrap();
         inner.work()?;
         inner.read_after.push((page.partition, page.after.clone()));
         let Some(entries) = inner.partitions.get(&page.partition) else { return Ok(Vec::new()) };
@@ -85,7 +95,7 @@ impl PartitionStore for TestStore {
     }
 
     async fn write(&self, partition: PartitionId, entries: Vec<Entry>) -> io::Result<()> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.inner.lock().unwrap();
         inner.work()?;
         let held = inner.partitions.entry(partition).or_default();
         for entry in entries {
@@ -99,7 +109,7 @@ impl PartitionStore for TestStore {
 
     async fn clear(&self, partition: PartitionId) -> io::Result<()> {
         tokio::task::yield_now().await;
-        self.0.lock().unwrap().partitions.remove(&partition);
+        self.inner.lock().unwrap().partitions.remove(&partition);
         Ok(())
     }
 

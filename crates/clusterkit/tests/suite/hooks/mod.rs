@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use clusterkit::hooks::{ActivateCause, HookConfig, SealCause, Stage};
 use clusterkit::testing::Cluster;
-use clusterkit::{LeaseLost, NodeId, PartitionId, Route, Topology};
+use clusterkit::{LeaseLost, Node, NodeId, PartitionId, Route, Topology};
 
 use self::recorder::{Recorders, Rule};
 
@@ -161,17 +161,60 @@ async fn an_unfinished_write_delays_the_handover() {
     assert!(recorders.stages(source).contains(&Stage::Seal));
 }
 
+/// Begins to move the replica of a follower, and returns while the target's `catch_up` hangs. Returns the numbers of the
+/// leader, the source and the target.
+async fn begin_copy(cluster: &Cluster, recorders: &Recorders) -> [u32; 3] {
+    let leader = led(cluster).await;
+    let topology = cluster.node(leader).topology();
+    let holds = |number: &u32| topology.partitions[0].holds(&node(*number));
+    let nodes = cluster.running();
+    let source = *nodes.iter().find(|number| **number != leader && holds(number)).expect("a follower");
+    nodes.iter().for_each(|number| recorders.rule(*number, Stage::CatchUp, Rule::Hang));
+    cluster.node(leader).admin().drain(&node(source)).await.expect("request accepted");
+    [leader, source, recorders.called(Stage::CatchUp).await]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_has_missed_a_write_is_repeated() {
+    let (cluster, recorders) = start(4, 3).await;
+    let [leader, _, target] = begin_copy(&cluster, &recorders).await;
+    let permit = cluster.node(leader).lead(P).expect("node leads").begin().expect("lease is open");
+    let send = |to: Arc<Node>| async move { if to.id == node(target) { Err("unreachable") } else { Ok(()) } };
+    permit.replicate(Duration::from_secs(5), send).await.expect("the in-sync replicas have the write");
+    assert_eq!(recorders.stages(target), [Stage::Prepare, Stage::CatchUp]);
+    recorders.rule(target, Stage::CatchUp, Rule::Agree);
+    let copied = |topology: &Topology| topology.partitions[0].in_sync.contains(&node(target));
+    cluster.until(leader, "the target is in sync", copied).await;
+    let stages = recorders.stages(target);
+    assert_eq!(stages.iter().filter(|stage| **stage == Stage::CatchUp).count(), 2, "{stages:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hook_that_ignores_its_cancellation_does_not_block_later_hooks() {
+    let (mut cluster, recorders) = start(5, 3).await;
+    let [leader, _, target] = begin_copy(&cluster, &recorders).await;
+    recorders.forget(target);
+    cluster.kill(leader).await;
+    let is_called = async {
+        while recorders.stages(target).is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), is_called).await.expect("another hook is called");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_a_successor_is_sealed_when_it_stops() {
+    let (mut cluster, recorders) = start(1, 1).await;
+    led(&cluster).await;
+    cluster.stop(1).await;
+    assert_eq!(recorders.seal_causes(1), [SealCause::Stopping]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_replica_is_released_after_the_writes_that_were_begun_while_it_was_held() {
     let (cluster, recorders) = start(4, 3).await;
-    let leader = led(&cluster).await;
-    let topology = cluster.node(leader).topology();
-    let holds = |number: &u32| topology.partitions[0].holds(&node(*number));
-    let target = (1..=4).find(|number| !holds(number)).expect("a node without a replica");
-    let source = (1..=4).find(|number| *number != leader && holds(number)).expect("a follower");
-    recorders.rule(target, Stage::CatchUp, Rule::Hang);
-    cluster.node(leader).admin().drain(&node(source)).await.expect("request accepted");
-    assert_eq!(recorders.called(Stage::CatchUp).await, target);
+    let [leader, source, target] = begin_copy(&cluster, &recorders).await;
     let permit = cluster.node(leader).lead(P).expect("node leads").begin().expect("lease is open");
     recorders.rule(target, Stage::CatchUp, Rule::Agree);
     let moved = |topology: &Topology| !topology.partitions[0].holds(&node(source));
