@@ -13,7 +13,7 @@ pub struct WriteOptions {
     /// When the write is acknowledged. Default [`Ack::InSync`].
     pub ack: Ack,
     /// Session request of this write. Retries with the same session request take effect only once. Default
-    /// `None`.
+    /// `None`. With [`Ack::Leader`], the write succeeds even if it is then dropped because its session has ended.
     pub request: Option<SessionRequest>,
     /// Maximum time until the write is acknowledged, at most 1 minute. Default 5 s. While the partition has
     /// no leader, the write waits.
@@ -62,7 +62,8 @@ impl Default for ReadOptions {
 pub struct WriteResponse {
     /// Epoch in which the command was written.
     pub epoch: Epoch,
-    /// Offset of the command in the partition's log.
+    /// Offset of the command in the partition's log. If `replayed` is true, this is the offset of the repetition, and `epoch`
+    /// its epoch. A read from there on reflects the write, but a watch from there misses the write's events.
     pub offset: u64,
     /// Response of the state machine. `None` with [`Ack::Leader`].
     pub response: Option<Bytes>,

@@ -96,8 +96,8 @@ impl WatchPosition {
 }
 
 impl From<u64> for WatchPosition {
-    /// Creates a position from an offset alone, such as the offset of a write, or the `applied` offset of a
-    /// query.
+    /// Creates a position from an offset alone, such as the `applied` offset of a query, or the offset of a write that
+    /// wasn't [replayed](crate::WriteResponse::offset).
     fn from(offset: u64) -> Self {
         Self { offset, epoch: None }
     }
