@@ -138,6 +138,82 @@ fn an_update_can_require_the_current_version() {
     assert_eq!((late.header("etag"), &node["properties"]["p"]), (Some(current.as_str()), &json!(1)));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_update_and_deletion_refuses_another_version() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    create_star(&plan, "default");
+    let other = fine(&plan.http, "POST", "/v1/graph/nodes", &json!({ "id": "other" }));
+    let cid = other["cid"].as_str().expect("a CID");
+    for path in ["/v1/graph/nodes/a", "/v1/graph/edges/%7Ba%7D000"] {
+        for (method, body) in [("PUT", r#"{"properties":{}}"#), ("DELETE", "")] {
+            let reply = ask(&plan.http, method, path, &[&format!("if-match: \"{cid}\"")], body);
+            assert_eq!(code(&reply), (412, "version_mismatch".to_owned()), "{method} {path}");
+        }
+    }
+    let update =
+        |id: &str| v1::Update { id: id.to_owned(), expect_cid: cid.to_owned(), ..Default::default() };
+    let delete = |id: &str| v1::Delete { id: id.to_owned(), expect_cid: cid.to_owned() };
+    let mut client = GraphServiceClient::new(crate::grpc::channel(&plan).await);
+    for kind in [
+        Kind::UpdateNode(update("a")),
+        Kind::DeleteNode(delete("a")),
+        Kind::UpdateEdge(update("{a}000")),
+        Kind::DeleteEdge(delete("{a}000")),
+    ] {
+        let operations = vec![v1::Operation { kind: Some(kind.clone()) }];
+        let result = client.execute(v1::ExecuteRequest { operations, ..Default::default() }).await;
+        assert_eq!(result.map(drop).map_err(|status| status.code()), Err(Code::Aborted), "{kind:?}");
+    }
+}
+
+#[test]
+fn a_path_avoids_the_labels_edges_and_nodes_that_are_excluded() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for id in ["a", "z"] {
+        fine(&plan.http, "POST", "/v1/graph/nodes", &json!({ "id": id }));
+    }
+    for (route, label) in [(&["a", "b", "z"][..], "SHORT"), (&["a", "c", "d", "z"], "LONG")] {
+        let properties = json!({ "route": label });
+        for id in &route[1..route.len() - 1] {
+            fine(&plan.http, "POST", "/v1/graph/nodes", &json!({ "id": id, "properties": properties }));
+        }
+        for [from, to] in route.array_windows() {
+            let edge = json!({ "label": label, "from": from, "to": to, "properties": properties });
+            fine(&plan.http, "POST", "/v1/graph/edges", &edge);
+        }
+    }
+    let check = |mut path: Value, expect: &[&str]| {
+        (path["from"], path["to"]) = (json!("a"), json!("z"));
+        let found = fine(&plan.http, "POST", "/v1/graph/query", &json!({ "find": { "path": path } }));
+        assert_eq!(ids(&found["nodes"]), expect, "{path}");
+    };
+    let is_long = json!({ "eq": { "property": "route", "value": "LONG" } });
+    check(json!({}), &["a", "b", "z"]);
+    check(json!({ "labels": ["LONG"] }), &["a", "c", "d", "z"]);
+    check(json!({ "edges": is_long }), &["a", "c", "d", "z"]);
+    check(json!({ "nodes": is_long }), &["a", "c", "d", "z"]);
+}
+
+#[test]
+fn a_count_with_too_many_groups_is_refused_or_incomplete() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for batch in 0..21 {
+        let create = |number| json!({ "create_node": { "id": format!("{{{batch}}}{number}"), "properties": { "p": number } } });
+        let operations: Vec<_> = (200 * batch..200 * (batch + 1)).map(create).collect();
+        fine(&plan.http, "POST", "/v1/graph/operations", &json!({ "operations": operations }));
+    }
+    let count = |partial: bool| {
+        let query = json!({ "find": { "count": { "of": "nodes", "by": "p" } }, "partial": partial });
+        call(&plan.http, "POST", "/v1/graph/query", &query)
+    };
+    assert_eq!(code(&count(false)), (413, "too_large".to_owned()));
+    let found = count(true).json();
+    assert_eq!((&found["complete"], &found["limits_reached"][0]["limit"]), (&json!(false), &json!("groups")));
+}
+
 #[test]
 fn queries_use_indexes_are_paged_and_locate_errors() {
     let home = tempfile::tempdir().expect("a directory");
@@ -340,20 +416,20 @@ fn tiny_maps_count_by_their_memory_against_the_limits_of_a_query() {
 }
 
 /// Creates the node `a`, with an edge to each of the nodes `n0` to `n199`.
-fn create_star(plan: &NodePlan) {
+fn create_star(plan: &NodePlan, ns: &str) {
     let mut operations = vec![json!({ "create_node": { "id": "a" } })];
     operations.extend((0..200).map(|number| {
         let (id, to) = (format!("{{a}}{number:03}"), format!("n{number}"));
         json!({ "create_edge": { "id": id, "label": "L", "from": "a", "to": to } })
     }));
-    fine(&plan.http, "POST", "/v1/graph/operations", &json!({ "operations": operations }));
+    fine(&plan.http, "POST", &format!("/v1/graph/operations?ns={ns}"), &json!({ "operations": operations }));
 }
 
 #[test]
 fn edges_to_other_nodes_do_not_fill_a_page() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    create_star(&plan);
+    create_star(&plan, "default");
     let query = json!({ "find": { "edges": { "from": "a", "to": "n150", "limit": 2 } } });
     let found = fine(&plan.http, "POST", "/v1/graph/query", &query);
     assert_eq!((ids(&found["edges"]), &found["complete"]), (vec!["{a}150"], &json!(true)));
@@ -365,7 +441,7 @@ fn edges_to_other_nodes_do_not_fill_a_page() {
 fn a_partition_stops_at_the_first_element_beyond_the_budget() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    create_star(&plan);
+    create_star(&plan, "default");
     let examined = |find| {
         let query = json!({ "find": find, "budget": 10, "partial": true });
         fine(&plan.http, "POST", "/v1/graph/query", &query)["examined"].as_u64()
@@ -380,9 +456,11 @@ fn a_partition_stops_at_the_first_element_beyond_the_budget() {
 fn the_check_of_a_graph_does_not_count_other_namespaces() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    create_star(&plan);
-    let edges = |path| fine(&plan.http, "GET", path, &Value::Null)["out"].as_u64();
-    assert_eq!((edges("/v1/graph/check"), edges("/v1/graph/check?ns=other")), (Some(200), Some(0)));
+    create_star(&plan, "other");
+    let check = |ns| fine(&plan.http, "GET", &format!("/v1/graph/check?ns={ns}"), &Value::Null);
+    let is_delivered = || (check("other") == json!({ "equal": true, "out": 200, "in": 200 })).then_some(());
+    eventually("all edges have reached their targets", is_delivered);
+    assert_eq!(check("default"), json!({ "equal": true, "out": 0, "in": 0 }));
 }
 
 #[test]

@@ -189,6 +189,11 @@ enum Step {
     Index { is_kept: bool },
 }
 
+/// Returns the label of the generated edges to a node.
+fn label_of(to: &ElementId) -> &'static str {
+    if to.as_str() < "n3" { "L" } else { "M" }
+}
+
 fn operation() -> impl Strategy<Value = GraphOperation> {
     (0..6_u8, 0..5_u8, 0..5_u8, 0..4_i64).prop_map(|(what, a, b, number)| {
         let (node, other, properties) = (id(format!("n{a}")), id(format!("n{b}")), named([("p", number)]));
@@ -199,7 +204,7 @@ fn operation() -> impl Strategy<Value = GraphOperation> {
             2 => GraphOperation::DeleteNode { id: node, expect: None },
             3 => GraphOperation::CreateEdge {
                 id: edge,
-                label: "L".to_owned(),
+                label: label_of(&other).to_owned(),
                 from: node,
                 to: other,
                 properties,
@@ -259,9 +264,8 @@ fn compare(lab: &Lab, model: &Model) {
         assert_eq!(lab.edges(&node, Direction::In), incoming);
         assert_eq!(lab.edges(&node, Direction::Both), out.union(&incoming).cloned().collect());
     }
-    for (kind, label) in
-        [(ElementKind::Node, None), (ElementKind::Edge, None), (ElementKind::Edge, Some("L".to_owned()))]
-    {
+    let edges = [None, Some("L"), Some("M")].map(|label| (ElementKind::Edge, label.map(str::to_owned)));
+    for (kind, label) in edges.into_iter().chain([(ElementKind::Node, None)]) {
         for value in 0..4_i64 {
             let filter = Filter::Eq { property: "p".to_owned(), value: value.into() };
             let selection = ElementSelection { kind, label: label.clone(), filter: Some(filter.clone()) };
@@ -274,7 +278,9 @@ fn compare(lab: &Lab, model: &Model) {
                 })
                 .collect();
             let nodes = model.nodes.iter().map(|(id, properties)| (ElementKind::Node, id, properties));
-            let edges = model.edges.iter().map(|(id, (.., properties))| (ElementKind::Edge, id, properties));
+            let has_label = |to| label.as_ref().is_none_or(|label| label == label_of(to));
+            let edges = model.edges.iter().filter(|(_, (_, to, _))| has_label(to));
+            let edges = edges.map(|(id, (.., properties))| (ElementKind::Edge, id, properties));
             let expect =
                 nodes.chain(edges).filter(|(of, _, properties)| *of == kind && filter.holds(properties));
             assert_eq!(found, expect.map(|(_, id, _)| id.clone()).collect());
@@ -332,6 +338,54 @@ fn previous_blocks_can_be_read_up_to_the_maximum_history() {
             panic!("a block")
         };
         assert_eq!(matches!(&found[..], [ElementLookup::Block(bytes)] if Cid::of(bytes) == *cid), is_kept);
+    }
+}
+
+#[test]
+fn blocks_of_earlier_content_stay_until_their_node_is_deleted() {
+    let (mut lab, node) = (Lab::default(), id("ann"));
+    let partition = LAYOUT.of(&node);
+    let create = GraphOperation::CreateNode { id: node.clone(), properties: named([("p", 0)]) };
+    let mut cids = vec![lab.execute(&create).expect("new").cid];
+    for number in 1..2 * HISTORY_MAX as i64 {
+        let properties = named([("p", number % 2)]);
+        let update = GraphOperation::UpdateNode { id: node.clone(), properties, expect: None };
+        cids.push(lab.execute(&update).expect("the node exists").cid);
+    }
+    let history = GraphPartitionQuery::History { kind: ElementKind::Node, id: node.clone() };
+    assert_eq!(lab.ask(partition, &history), GraphPartitionResult::History(vec![cids[1], cids[0]]));
+    let are_stored = |lab: &Lab| {
+        [cids[0], cids[1]].map(|cid| match lab.ask(partition, &GraphPartitionQuery::Block(cid)) {
+            GraphPartitionResult::Lookups(found) => matches!(found[..], [ElementLookup::Block(_)]),
+            other => panic!("{other:?}"),
+        })
+    };
+    assert_eq!(are_stored(&lab), [true; 2]);
+    lab.execute(&GraphOperation::DeleteNode { id: node, expect: None }).expect("the node exists");
+    assert_eq!(are_stored(&lab), [false; 2]);
+}
+
+#[test]
+fn an_index_is_used_only_when_it_has_all_nodes() {
+    const COUNT: usize = 1_100;
+    let (mut lab, partition) = (Lab::default(), LAYOUT.of(&id("t")));
+    for number in 0..COUNT {
+        let id = id(format!("{{t}}{number}"));
+        lab.execute(&GraphOperation::CreateNode { id, properties: named([("p", 1)]) }).expect("new");
+    }
+    let filter = Some(Filter::Eq { property: "p".to_owned(), value: 1.into() });
+    let selection = ElementSelection { kind: ElementKind::Node, label: None, filter };
+    let find = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
+    let first_page = find(PartitionPage { behind: None, limit: 1, examined_max: 1 });
+    for (command, is_built) in [
+        (GraphCommand::CreateIndex(indexes()[0].clone()), false),
+        (GraphCommand::Tick, false),
+        (GraphCommand::Tick, true),
+    ] {
+        lab.run(partition, &command);
+        assert_eq!(lab.blocks(partition, find).len(), COUNT);
+        let first = lab.ask(partition, &first_page);
+        assert_matches!(first, GraphPartitionResult::Blocks { index, .. } if index.is_some() == is_built);
     }
 }
 

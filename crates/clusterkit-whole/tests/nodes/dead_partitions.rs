@@ -14,7 +14,7 @@ use super::{NODES, number};
 /// The node that is killed.
 pub(super) const DEAD: u32 = 3;
 
-fn formed() -> Cluster<ClusterKit> {
+pub(super) fn formed() -> Cluster<ClusterKit> {
     let mut cluster = Cluster::new(1, |environment| {
         serve_with(environment.builder().partitions(64).replication_factor(1), environment)
     });
@@ -35,6 +35,18 @@ pub(super) fn names(cluster: &Cluster<ClusterKit>) -> (Vec<String>, Vec<String>)
 pub(super) fn kill(cluster: &mut Cluster<ClusterKit>) {
     cluster.kill(DEAD);
     cluster.run_for(Duration::from_secs(5));
+}
+
+/// Replaces the disk of the node [`DEAD`], and accepts the loss of the partition of `name`.
+pub(super) fn lose_partition(cluster: &mut Cluster<ClusterKit>, name: &str) {
+    kill(cluster);
+    drop(cluster.exchange_disk(DEAD, SimDisk::new()));
+    cluster.start(DEAD);
+    cluster.wait_until_up(DEAD);
+    cluster.run_for(Duration::from_secs(2));
+    let lost = cluster.node(1).unwrap().partition(name.as_bytes()).unwrap();
+    cluster.run_on(1, move |node| async move { node.admin().accept_loss(&[lost]).await }).unwrap().unwrap();
+    cluster.run_for(Duration::from_secs(2));
 }
 
 pub(super) fn call(cluster: &mut Cluster<ClusterKit>, method: &str, uri: &str, body: &Value) -> Value {
@@ -110,11 +122,14 @@ fn a_partial_query_finds_all_nodes_of_the_other_partitions() {
     for id in &alive {
         call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": id}));
     }
+    let topology = cluster.node(1).unwrap().topology();
+    let dead = topology.partitions.iter().filter(|record| record.holders().any(|node| number(node) == DEAD));
+    let dead: Vec<_> = dead.map(|record| record.id.0).collect();
     kill(&mut cluster);
     for uri in ["/v1/graph/query", "/v1/graph/query?read=any"] {
         let found = call(&mut cluster, "POST", uri, &json!({"find": {"nodes": {}}, "partial": true}));
         assert_eq!(found["nodes"].as_array().map(Vec::len), Some(alive.len()), "{uri}");
-        assert_eq!(found["complete"], false);
+        assert_eq!((&found["complete"], &found["missing_partitions"]), (&json!(false), &json!(dead)));
     }
 }
 
@@ -374,17 +389,7 @@ fn a_message_with_the_id_of_a_lost_one_reaches_the_dead_letter_queue() {
     sqs(&mut cluster, "CreateQueue", &json!({"QueueName": alive[0]}));
     let policy = json!({"deadLetterTargetArn": arn(&alive[0]), "maxReceiveCount": 1}).to_string();
     for moved in 1..=3 {
-        kill(&mut cluster);
-        drop(cluster.exchange_disk(DEAD, SimDisk::new()));
-        cluster.start(DEAD);
-        cluster.wait_until_up(DEAD);
-        cluster.run_for(Duration::from_secs(2));
-        let lost = cluster.node(1).unwrap().partition(dead[0].as_bytes()).unwrap();
-        cluster
-            .run_on(1, move |node| async move { node.admin().accept_loss(&[lost]).await })
-            .unwrap()
-            .unwrap();
-        cluster.run_for(Duration::from_secs(2));
+        lose_partition(&mut cluster, &dead[0]);
         received(&mut cluster, &dead[0], &json!({"RedrivePolicy": policy, "VisibilityTimeout": "1"}));
         cluster.run_for(Duration::from_secs(3));
         sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": dead[0]}));

@@ -1,4 +1,4 @@
-//! Watches at nodes that can't reach other nodes.
+//! Watches that resume, that lose events, and at nodes that can't reach other nodes.
 
 use std::assert_matches;
 use std::collections::BTreeMap;
@@ -8,8 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use clusterkit::ClusterKit;
 use clusterkit_sim::cluster::{Cluster, Progress};
+use hyper::Request;
+use serde_json::Value;
 
+use super::dead_partitions::{formed, lose_partition, names};
 use super::queue_http::{request_to, send, serve};
 use super::{Node, RequestOptions, Write, number, put, start};
 
@@ -206,4 +211,69 @@ fn a_watch_ends_with_its_latest_position_although_no_key_has_changed() {
         events.lines().rev().find_map(|line| line.strip_prefix("id: ")).unwrap().to_owned()
     });
     assert_eq!(early, late);
+}
+
+/// Runs a watch at node 1 during `work`, and returns its response. To end the watch, the node is cut off for a while.
+fn watch_during(
+    cluster: &mut Cluster<ClusterKit>,
+    request: Request<Bytes>,
+    work: impl FnOnce(&mut Cluster<ClusterKit>),
+) -> String {
+    let mut watch = cluster.spawn_request(1, request);
+    cluster.run_for(Duration::from_secs(1));
+    work(cluster);
+    cluster.run_for(Duration::from_secs(1));
+    cluster.partition(&[&[1], &[2, 3]]);
+    cluster.run_for(Duration::from_secs(15));
+    cluster.heal();
+    cluster.run_for(Duration::from_secs(5));
+    let Progress::Done(Ok(response)) = watch.progress() else { panic!("the watch hasn't ended") };
+    String::from_utf8(response.into_body().into()).unwrap()
+}
+
+/// Returns the values of a field of server-sent events.
+fn fields<'a>(stream: &'a str, prefix: &str) -> Vec<&'a str> {
+    stream.lines().filter_map(|line| line.strip_prefix(prefix)).collect()
+}
+
+fn put_each(cluster: &mut Cluster<ClusterKit>, key: &str, count: usize) {
+    for _ in 0..count {
+        send(cluster, request_to("PUT", &format!("/v1/kv/{key}"), "value"));
+        cluster.run_for(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn a_watch_resumes_after_the_last_event_id_or_else_after_the_parameter() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(3);
+    let watch = |query: &str| request_to("GET", &format!("/v1/kv/watch?key=a{query}"), "");
+    let first = watch_during(&mut cluster, watch(""), |cluster| put_each(cluster, "a", 2));
+    let (ids, changes) = (fields(&first, "id: "), fields(&first, "data: "));
+    assert_eq!(changes.len(), 2, "{first}");
+    let mut resumed = watch(&format!("&after={}", ids[0]));
+    assert_eq!(fields(&watch_during(&mut cluster, resumed.clone(), |_| ()), "data: ").len(), 2);
+    resumed.headers_mut().insert("last-event-id", ids[1].parse().unwrap());
+    let last = watch_during(&mut cluster, resumed, |_| ());
+    let version = |change: &&str| serde_json::from_str::<Value>(change).unwrap()["version"].as_u64().unwrap();
+    assert_eq!(Vec::from_iter(fields(&last, "data: ").iter().map(version)), [version(&changes[1])]);
+}
+
+#[test]
+fn a_watch_without_a_replica_reports_changes_that_a_data_loss_has_undone() {
+    let mut cluster = formed();
+    let key = names(&cluster).1.remove(0);
+    let watch = |query: &str| request_to("GET", &format!("/v1/kv/watch?key={key}{query}"), "");
+    let stream = watch_during(&mut cluster, watch(""), |cluster| {
+        put_each(cluster, &key, 2);
+        lose_partition(cluster, &key);
+        // The new log grows beyond the old position of the watch.
+        put_each(cluster, &key, 5);
+    });
+    let mut events = fields(&stream, "event: ");
+    events.dedup();
+    assert_eq!(events, ["put", "lost", "put"], "{stream}");
+    let undone = fields(stream.split("event: lost").next().unwrap(), "id: ")[2];
+    let resumed = watch_during(&mut cluster, watch(&format!("&after={undone}")), |_| ());
+    assert_eq!(fields(&resumed, "event: ").first(), Some(&"lost"), "{stream}{resumed}");
 }
