@@ -245,7 +245,12 @@ fn a_request_through_a_proxy_on_the_same_machine_is_not_trusted() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     assert_eq!(ask(&plan.http, "GET", "/v1/users", &[], "").status(), 200);
-    for header in ["forwarded: for=192.0.2.1", "x-forwarded-for: 192.0.2.1", "authorization: Basic YTpi"] {
+    for header in [
+        "forwarded: for=192.0.2.1",
+        "x-forwarded-for: 192.0.2.1",
+        "x-real-ip: 192.0.2.1",
+        "authorization: Basic YTpi",
+    ] {
         let refused = ask(&plan.http, "GET", "/v1/users", &[header], "");
         assert_eq!((refused.status(), refused.header("www-authenticate")), (401, Some("Bearer")), "{header}");
     }

@@ -198,3 +198,15 @@ impl AsyncWrite for Connection {
         Pin::new(&mut self.writer).poll_shutdown(cx)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_and_the_own_address_are_on_the_same_machine() {
+        let is_same = |peer: &str| is_same_machine([10, 0, 0, 1].into(), peer.parse().unwrap());
+        assert_eq!(["127.0.0.2", "::1", "10.0.0.1", "::ffff:10.0.0.1"].map(is_same), [true; 4]);
+        assert_eq!(["10.0.0.2", "::ffff:10.0.0.2", "fe80::1"].map(is_same), [false; 3]);
+    }
+}

@@ -416,3 +416,69 @@ impl crate::net::Net for NodeNet {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::sign::SingleCertAndKey;
+
+    use super::*;
+    use crate::net::SystemClock;
+    use crate::security::{create_authority, key_pin};
+
+    fn connected() -> [Connection; 2] {
+        <[_; 2]>::from(tokio::io::duplex(1 << 16)).map(|stream| {
+            let (reader, writer) = tokio::io::split(stream);
+            Connection::new(Box::new(reader), Box::new(writer), "a:1".to_owned(), "b:1".to_owned())
+        })
+    }
+
+    fn node() -> (Tls, [Authority; 1]) {
+        let authorities = [create_authority(None, SystemClock.wall()).unwrap()];
+        let tls = Tls::new(Security::default(), "demo", "a", Arc::new(SystemClock)).unwrap();
+        tls.renew(&authorities, Vec::new()).unwrap();
+        (tls, authorities)
+    }
+
+    fn credentials(authorities: &[Authority], uri: &str) -> Credentials {
+        let subject = CertificateSubject { node: "b".to_owned(), uri: uri.to_owned(), hosts: Vec::new() };
+        issue(authorities, &subject, SystemClock.wall(), Duration::from_hours(1)).unwrap()
+    }
+
+    /// Anyone who connects to a node learns its certificates.
+    #[tokio::test]
+    async fn a_server_needs_the_key_of_its_certificate() {
+        let (tls, authorities) = node();
+        let [real, other] = [(); 2].map(|()| credentials(&authorities, "spiffe://demo/node/b"));
+        for (key, has_key) in [(real.key, true), (other.key, false)] {
+            let key = tls.provider.key_provider.load_private_key(key).unwrap();
+            let resolver = SingleCertAndKey::from(CertifiedKey::new(real.chain.clone(), key));
+            let config = ServerConfig::builder_with_details(Arc::clone(&tls.provider), tls.time.clone());
+            let config = config.with_protocol_versions(&[&TLS13]).unwrap().with_no_client_auth();
+            let server = TlsAcceptor::from(Arc::new(config.with_cert_resolver(Arc::new(resolver))));
+
+            let [near, far] = connected();
+            let (as_member, _) = tokio::join!(tls.connect(near), server.accept(far));
+            let ([near, far], pin) = (connected(), key_pin(&authorities[0].certificate).unwrap());
+            let (to_join, _) = tokio::join!(tls.connect_pinned(near, pin), server.accept(far));
+            assert_eq!([as_member.is_ok(), to_join.is_ok()], [has_key; 2]);
+        }
+    }
+
+    /// The CA of an operator also signs certificates for other purposes.
+    #[tokio::test]
+    async fn a_client_certificate_must_name_a_node_of_this_cluster() {
+        let (tls, authorities) = node();
+        for (uri, is_node) in [
+            ("spiffe://demo/node/b", true),
+            ("spiffe://demo/client/b", false),
+            ("spiffe://other/node/b", false),
+        ] {
+            let client = Tls::new(Security::default(), "demo", "b", Arc::new(SystemClock)).unwrap();
+            let roots = vec![authorities[0].certificate.clone().into()];
+            client.use_for_node(credentials(&authorities, uri), roots).unwrap();
+            let [near, far] = connected();
+            let (accepted, _) = tokio::join!(tls.accept(near), client.connect(far));
+            assert_eq!(accepted.is_ok_and(|(_, node)| node.is_some()), is_node, "{uri}");
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests that nodes find their cluster again after they lost their disk or changed their address.
 
 use std::assert_matches;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -408,6 +409,28 @@ async fn a_recovered_node_that_lost_its_list_of_members_does_not_yield_to_its_ol
     cluster.launch([2], |builder| builder).await;
     tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
     assert!(cluster.node(1).protocol().is_ready());
+}
+
+/// Otherwise its storage would set a damaged log aside, and wait for a copy that no other node has.
+#[tokio::test(start_paused = true)]
+async fn a_recovered_node_tells_its_storage_that_it_has_founded_the_cluster_alone() {
+    let mut cluster = Cluster::start(3).await;
+    for number in 1..=3 {
+        cluster.kill(number).await;
+    }
+    let disk = Arc::new(cluster.disk(2).clone());
+    Recovery::open_on(disk, Path::new("/data")).unwrap().start_new_cluster().unwrap();
+    let (report, reported) = std::sync::mpsc::channel();
+    let build = |builder| {
+        let report = report.clone();
+        alone(builder).open_storage(move |_, earlier| {
+            report.send(earlier.founded_alone).unwrap();
+            Ok(BTreeMap::new())
+        })
+    };
+    cluster.launch([2], build).await;
+    ready(&cluster, 2).await;
+    assert_eq!(reported.try_recv(), Ok(true));
 }
 
 /// The node would be the only voter of a cluster with the old id.

@@ -21,13 +21,14 @@ use clusterkit_core::limits::AUTHORITIES_MAX;
 use clusterkit_core::time::Instant;
 use clusterkit_storage::checked::{read_checked, write_checked};
 use futures_util::future::join_all;
+use futures_util::stream;
 use http_body_util::BodyExt as _;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     SanType,
 };
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{interval, sleep, timeout};
 use tower::ServiceExt as _;
 
@@ -561,6 +562,35 @@ async fn check_revoked(cluster: &Secure, number: u32, token: &str, after_ms: u64
     assert_eq!(status(cluster.1.reveal()).await, 200);
     let refusal = status(token).await;
     assert!([401, 503].contains(&refusal), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_began_before_a_revocation_creates_no_token_after_it() {
+    let (cluster, token, revoke) = with_token().await;
+    let node = cluster.0.node(1);
+    let (release, released) = oneshot::channel();
+    let body = Body::from_stream(stream::once(released));
+    let request = Request::post("/v1/tokens").header("authorization", format!("Bearer {token}"));
+    let request = request.header("content-type", "application/json").body(body).unwrap();
+    let (response, ()) = tokio::join!(clusterkit::http::router(node).oneshot(request), async {
+        sleep(Duration::from_millis(500)).await; // tidy: the clock is paused
+        assert_eq!(final_status(node, &revoke, cluster.1.reveal()).await, StatusCode::OK);
+        release.send(r#"{"user":"founder"}"#).unwrap();
+    });
+    assert_eq!(response.unwrap().status(), StatusCode::FORBIDDEN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_router_that_the_program_serves_trusts_only_loopback() {
+    let cluster = Secure::found().await;
+    for (peer, expect) in [(None, 401), (Some([192, 0, 2, 1]), 401), (Some([127, 0, 0, 1]), 200)] {
+        let mut request = Request::get("/v1/users").body(Body::empty()).unwrap();
+        if let Some(peer) = peer {
+            request.extensions_mut().insert(ConnectInfo(SocketAddr::from((peer, 1))));
+        }
+        let response = clusterkit::http::router(cluster.0.node(1)).oneshot(request).await.unwrap();
+        assert_eq!(response.status(), expect, "{peer:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -78,3 +78,21 @@ async fn a_call_in_flight_completes_when_its_authority_is_retired() {
     };
     tokio::join!(biased; held, rotation).0.unwrap();
 }
+
+/// The other node may be a thief with the disk of a removed node, who doesn't close the connection.
+#[tokio::test]
+async fn an_open_connection_is_closed_when_its_authority_is_retired() {
+    let first = authority();
+    let second = create_authority(Some(&first), SystemClock.wall()).unwrap();
+    let (thief, node) = (tls_node("a", "a", &first).await, tls_node("b", "b", &first).await);
+    echo(&thief, &node).await.unwrap();
+    let authorities = [Authority { is_retired: true, ..first }, second];
+    node.transport.shared.options.tls.as_ref().unwrap().renew(&authorities, Vec::new()).unwrap();
+    let mut attempts = tokio::time::interval(Duration::from_millis(100));
+    let is_shut_out = async {
+        while echo(&thief, &node).await.is_ok() {
+            attempts.tick().await;
+        }
+    };
+    tokio::time::timeout(MINUTE, is_shut_out).await.expect("the node closes the connection");
+}

@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler};
 use clusterkit::migration::{Migration, Rate};
+use clusterkit::security::{JoinToken, Security};
 use clusterkit::{Builder, ClusterKit, PartitionId};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +21,8 @@ use super::store::TestStore;
 const PATIENCE: Duration = Duration::from_secs(60);
 const PARTITIONS: u32 = 1;
 const KEYS: u64 = 5_000;
+
+static FOUNDING: LazyLock<JoinToken> = LazyLock::new(|| JoinToken::founding().unwrap());
 
 struct Handler(Migration);
 
@@ -44,6 +47,8 @@ fn builder(dir: &Path, number: u32, public_addr: &str, seeds: &[&Node]) -> Build
         .listen("127.0.0.1:0")
         .data_dir(dir.join(number.to_string()))
         .partitions(PARTITIONS)
+        // As between machines, nodes need their certificates.
+        .security(Security::default().trust_local(false).join_token(FOUNDING.clone()))
         .seeds(seeds.iter().map(|node| node.kit.protocol().node_addr()))
 }
 

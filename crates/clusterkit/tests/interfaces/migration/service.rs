@@ -1,17 +1,26 @@
 //! Tests of the migration service alone, in a cluster with virtual time.
 
+use std::future::{Ready, ready};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::Request;
 use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler};
 use clusterkit::migration::{Migration, PartitionStore, Rate};
+use clusterkit::security::{JoinToken, Security};
 use clusterkit::testing::Cluster;
-use clusterkit::{NodeId, PartitionId, Topology};
+use clusterkit::{NodeId, PartitionId, Topology, grpc};
 use clusterkit_wire::grpc::migration::v1;
 use clusterkit_wire::grpc::migration::v1::migration_service_client::MigrationServiceClient;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use serde_json::Value;
 use tokio::time::Instant;
+use tonic::server::NamedService;
 use tonic::{Code, Status};
+use tower::ServiceExt as _;
 
 use super::store::TestStore;
 
@@ -280,4 +289,64 @@ async fn a_receiver_stores_nothing_more_after_a_new_epoch_has_begun() {
     });
     assert!(!response.expect("the copy was admitted").into_inner().success);
     assert!(world.store.entries(P).len() <= 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn copies_and_services_of_the_program_are_only_for_nodes_and_administrators() {
+    let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
+    cluster
+        .launch([1], |builder| builder.expect(1).security(Security::default().join_token(founding.clone())))
+        .await;
+    cluster.ready(1).await.unwrap();
+    let node = cluster.node(1);
+    let send = async |router: &Router, line: &str, token: Option<&str>, body: &str| {
+        let (method, path) = line.split_once(' ').unwrap();
+        let format = if path.starts_with("/v1") { "application/json" } else { "application/grpc" };
+        let mut request = Request::builder().method(method).uri(path).header("content-type", format);
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        router.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap()).await.unwrap()
+    };
+    let (admin, founder) = (clusterkit::http::router(node), Some(founding.reveal()));
+    send(&admin, "PUT /v1/users/ann", founder, r#"{"roles":["reader"]}"#).await;
+    let created = send(&admin, "POST /v1/tokens", founder, r#"{"user":"ann"}"#).await.into_body();
+    let created: Value = serde_json::from_slice(&to_bytes(created, usize::MAX).await.unwrap()).unwrap();
+    let reader = Some(created["token"].as_str().unwrap());
+
+    let copies = Migration::new(Arc::new(TestStore::default()), RATE).routes(node);
+    let program = grpc::routes_with(node, vec![grpc::Service::new(ProgramService, &[])]);
+    for (router, line) in [
+        (copies, "POST /clusterkit.migration.v1.MigrationService/GetPartitionSize"),
+        (program, "POST /program.Service/Call"),
+    ] {
+        let code = async |token| {
+            let response = send(&router, line, token, "\0\0\0\0\0").await;
+            Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code())
+        };
+        let codes = [code(None).await, code(reader).await, code(founder).await];
+        assert_eq!(codes, [Code::Unauthenticated, Code::PermissionDenied, Code::Ok], "{line}");
+    }
+}
+
+/// Accepts every call.
+#[derive(Clone)]
+struct ProgramService;
+
+impl NamedService for ProgramService {
+    const NAME: &str = "program.Service";
+}
+
+impl<B> tower::Service<Request<B>> for ProgramService {
+    type Response = ();
+    type Error = !;
+    type Future = Ready<Result<(), !>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Request<B>) -> Self::Future {
+        ready(Ok(()))
+    }
 }
