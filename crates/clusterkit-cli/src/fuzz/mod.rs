@@ -130,6 +130,7 @@ fn text(input: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::fs;
     use std::path::Path;
 
@@ -142,7 +143,9 @@ mod tests {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
         assert_eq!(fs::read_dir(&corpus).unwrap().count(), TARGETS.len());
         for (name, _) in TARGETS {
-            for file in fs::read_dir(corpus.join(name)).unwrap().map(|entry| entry.unwrap().path()) {
+            // Sorted, because all requests go to the same node.
+            let files = fs::read_dir(corpus.join(name)).unwrap().map(|entry| entry.unwrap().path());
+            for file in BTreeSet::from_iter(files) {
                 println!("{}", file.display());
                 let is_malformed = file.extension().is_some_and(|extension| extension == "malformed");
                 if target(name)(&fs::read(&file).unwrap()) == is_malformed {

@@ -187,7 +187,7 @@ async fn exchange(app: &mut Router, request: Request<Bytes>) -> Outcome {
         let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
         let problem: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         // The router has no fallback, so it refuses an unknown route without a body.
-        let is_malformed = !head.headers.contains_key(CONTENT_TYPE)
+        let is_malformed = head.status == StatusCode::NOT_FOUND && !head.headers.contains_key(CONTENT_TYPE)
             || MALFORMED_CODES.iter().any(|code| problem["code"] == code.name());
         return if is_malformed { Outcome::Malformed } else { Outcome::Refused };
     }
