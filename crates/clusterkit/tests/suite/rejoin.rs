@@ -420,7 +420,7 @@ async fn a_recovered_node_tells_its_storage_that_it_has_founded_the_cluster_alon
     }
     let disk = Arc::new(cluster.disk(2).clone());
     Recovery::open_on(disk, Path::new("/data")).unwrap().start_new_cluster().unwrap();
-    let (report, reported) = std::sync::mpsc::channel();
+    let (report, reported) = std::sync::mpsc::sync_channel(1);
     let build = |builder| {
         let report = report.clone();
         alone(builder).open_storage(move |_, earlier| {
