@@ -1,15 +1,15 @@
 //! A simpler alternative to [`PartitionHandler`]: a closure for each event.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::{Future, ready};
 use std::sync::Arc;
 
 use clusterkit_core::id::{NodeId, PartitionId};
-use clusterkit_core::topology::{EpochOrigin, Node, TopologyEvent};
+use clusterkit_core::topology::{Node, TopologyEvent};
+use parking_lot::Mutex;
 
-use super::{
-    Activate, ActivateCause, CatchUp, Context, HookResult, PartitionHandler, Prepare, Release, Seal,
-};
+use super::{Activate, CatchUp, Context, HookResult, PartitionHandler, Prepare, Release, Seal};
 use crate::handle::ClusterKit;
 use crate::net::BoxFuture;
 
@@ -62,6 +62,8 @@ pub struct PartitionHooks {
     lost: Hook<(), HookResult>,
     added: Hook<NodeId, ()>,
     removed: Hook<NodeId, ()>,
+    /// Replicas for which `assigned` hasn't succeeded since `prepare`. Several nodes can share clones of the hooks.
+    awaiting_copy: Arc<Mutex<BTreeSet<(NodeId, PartitionId)>>>,
 }
 
 impl Default for PartitionHooks {
@@ -74,6 +76,7 @@ impl Default for PartitionHooks {
             lost: hook(|_, _, ()| ready(Ok(()))),
             added: hook(|_, _, _| ready(())),
             removed: hook(|_, _, _| ready(())),
+            awaiting_copy: Arc::default(),
         }
     }
 }
@@ -178,14 +181,18 @@ impl PartitionHooks {
 
     /// Calls the two hooks of the node that receives a copy.
     async fn copy(&self, context: Context, partition: PartitionId, from: Option<Arc<Node>>) -> HookResult {
+        let replica = (context.node.id.clone(), partition);
         (self.changed)(context.ck.clone(), partition, (from.clone(), context.node)).await?;
-        (self.assigned)(context.ck, partition, from).await
+        (self.assigned)(context.ck, partition, from).await?;
+        self.awaiting_copy.lock().remove(&replica);
+        Ok(())
     }
 }
 
 impl PartitionHandler for PartitionHooks {
     async fn prepare(&self, stage: Prepare) -> HookResult {
         if !stage.in_sync {
+            self.awaiting_copy.lock().insert((stage.context.node.id.clone(), stage.partition));
             return Ok(());
         }
         self.copy(stage.context, stage.partition, None).await
@@ -201,7 +208,7 @@ impl PartitionHandler for PartitionHooks {
 
     async fn activate(&self, stage: Activate) -> HookResult {
         // After an accepted data loss, a replica leads without `catch_up`.
-        if stage.cause == ActivateCause::Elected(EpochOrigin::Unclean) {
+        if self.awaiting_copy.lock().contains(&(stage.context.node.id.clone(), stage.partition)) {
             self.copy(stage.context.clone(), stage.partition, None).await?;
         }
         (self.elected)(stage.context.ck, stage.partition, ()).await

@@ -1,9 +1,10 @@
 //! The simple alternatives to a handler: `on_partition_change`, and separate hooks.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use clusterkit::hooks::PartitionHooks;
+use clusterkit::hooks::{HookError, PartitionHooks};
 use clusterkit::testing::Cluster;
 use clusterkit::{Builder, ClusterKit, Node, NodeId, PartitionId, Topology};
 
@@ -151,7 +152,15 @@ async fn a_replaced_replica_is_removed_before_it_is_added() {
 #[tokio::test(start_paused = true)]
 async fn the_last_copy_has_no_new_owner_and_is_assigned_again_before_it_leads() {
     let (calls, mut cluster) = (Calls::default(), Cluster::new());
-    cluster.launch([1], |builder| builder.expect(1).partitions(1).partition_hooks(recording(&calls))).await;
+    let must_fail = Arc::new(AtomicBool::new(false));
+    let hooks = recording(&calls).on_partition_change({
+        let must_fail = Arc::clone(&must_fail);
+        move |_, _, _, _| {
+            let fails = must_fail.swap(false, Ordering::Relaxed);
+            async move { if fails { Err(HookError::refuse("refused by the test")) } else { Ok(()) } }
+        }
+    });
+    cluster.launch([1], |builder| builder.expect(1).partitions(1).partition_hooks(hooks.clone())).await;
     cluster.ready(1).await.expect("node is ready");
     led(&cluster).await;
     calls.take();
@@ -160,7 +169,11 @@ async fn the_last_copy_has_no_new_owner_and_is_assigned_again_before_it_leads() 
     cluster.until(1, "no node leads", |topology| topology.partitions[0].leader.is_none()).await;
     tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
     assert_eq!(calls.take(), ["node-1 no longer leads", "node-1 leaves the partition to nobody"]);
+    // After a refusal, the node is elected again, and that election isn't unclean.
+    must_fail.store(true, Ordering::Relaxed);
     ck.admin().accept_loss(&[P]).await.expect("the data is lost");
     led(&cluster).await;
-    assert_eq!(calls.take(), ["node-1 copies from nobody", "node-1 leads"]);
+    let calls = calls.take();
+    assert!(calls.ends_with(&["node-1 copies from nobody", "node-1 leads"].map(String::from)), "{calls:?}");
+    assert!(!must_fail.load(Ordering::Relaxed));
 }
