@@ -569,11 +569,16 @@ async fn a_request_that_began_before_a_revocation_creates_no_token_after_it() {
     let (cluster, token, revoke) = with_token().await;
     let node = cluster.0.node(1);
     let (release, released) = oneshot::channel();
-    let body = Body::from_stream(stream::once(released));
+    let (begin, begun) = oneshot::channel();
+    // The node reads the body after it has checked the token.
+    let body = Body::from_stream(stream::once(async {
+        begin.send(()).unwrap();
+        released.await
+    }));
     let request = Request::post("/v1/tokens").header("authorization", format!("Bearer {token}"));
     let request = request.header("content-type", "application/json").body(body).unwrap();
     let (response, ()) = tokio::join!(clusterkit::http::router(node).oneshot(request), async {
-        sleep(Duration::from_millis(500)).await; // tidy: the clock is paused
+        begun.await.expect("the node has accepted the token");
         assert_eq!(final_status(node, &revoke, cluster.1.reveal()).await, StatusCode::OK);
         release.send(r#"{"user":"founder"}"#).unwrap();
     });

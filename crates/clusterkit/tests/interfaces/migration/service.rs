@@ -11,7 +11,7 @@ use axum::http::Request;
 use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler};
 use clusterkit::migration::{Migration, PartitionStore, Rate};
 use clusterkit::security::{JoinToken, Security};
-use clusterkit::testing::Cluster;
+use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{NodeId, PartitionId, Topology, grpc};
 use clusterkit_wire::grpc::migration::v1;
 use clusterkit_wire::grpc::migration::v1::migration_service_client::MigrationServiceClient;
@@ -276,14 +276,20 @@ async fn data_sent_under_an_old_epoch_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_receiver_stores_nothing_more_after_a_new_epoch_has_begun() {
-    let world = World::new(SourceRole::Follower, TestStore::default()).await;
+    let mut world = World::new(SourceRole::Follower, TestStore::default()).await;
     let mut early = messages(&world.fence, KEYS);
     let late = early.split_off(2);
     let (resume, resumed) = tokio::sync::oneshot::channel();
     let late = stream::once(resumed.map(|_| stream::iter(late))).flatten();
     let mut client = world.client.clone();
     let (response, ()) = tokio::join!(biased; client.receive_partition(stream::iter(early).chain(late)), async {
-        tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+        let mut polls = tokio::time::interval(Duration::from_millis(10));
+        let is_admitted = async {
+            while world.status().await.state() == v1::MigrationState::None {
+                polls.tick().await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, is_admitted).await.expect("the copy begins");
         world.begin_epoch().await;
         resume.send(()).unwrap();
     });

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit::hooks::{ActivateCause, HookConfig, SealCause, Stage};
-use clusterkit::testing::Cluster;
+use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{LeaseLost, Node, NodeId, PartitionId, Route, Topology};
 
 use self::recorder::{Recorders, Rule};
@@ -195,12 +195,7 @@ async fn a_hook_that_ignores_its_cancellation_does_not_block_later_hooks() {
     let [leader, _, target] = begin_copy(&cluster, &recorders).await;
     recorders.forget(target);
     cluster.kill(leader).await;
-    let is_called = async {
-        while recorders.stages(target).is_empty() {
-            tokio::time::sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), is_called).await.expect("another hook is called");
+    tokio::time::timeout(PATIENCE, recorders.called_on(target)).await.expect("another hook is called");
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,6 +99,11 @@ impl Recorders {
         place(&self.book()).expect("the call was recorded")
     }
 
+    /// Waits until any hook is called on a node.
+    pub(crate) async fn called_on(&self, number: u32) {
+        self.until(|book| book.calls.iter().any(|(who, _)| *who == number)).await;
+    }
+
     /// Waits until the hook has succeeded.
     pub(crate) async fn answered(&self, number: u32, stage: Stage) {
         self.until(|book| book.answers.contains(&(number, stage))).await;

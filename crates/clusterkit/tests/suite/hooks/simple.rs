@@ -1,26 +1,33 @@
 //! The simple alternatives to a handler: `on_partition_change`, and separate hooks.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use clusterkit::hooks::{HookError, PartitionHooks};
-use clusterkit::testing::Cluster;
+use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{Builder, ClusterKit, Node, NodeId, PartitionId, Topology};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::{P, led, node};
 
 /// Calls of hooks on all nodes, in order.
 #[derive(Debug, Clone, Default)]
-struct Calls(Arc<Mutex<Vec<String>>>);
+struct Calls(watch::Sender<Vec<String>>);
 
 impl Calls {
     fn note(&self, call: String) {
-        self.0.lock().expect("no panic").push(call);
+        self.0.send_modify(|calls| calls.push(call));
     }
 
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock().expect("no panic"))
+        self.0.send_replace(Vec::new())
+    }
+
+    async fn wait_for(&self, count: usize) {
+        let mut calls = self.0.subscribe();
+        let called = timeout(PATIENCE, calls.wait_for(|calls| calls.len() >= count)).await;
+        assert!(called.is_ok(), "fewer than {count} hooks were called");
     }
 }
 
@@ -167,7 +174,7 @@ async fn the_last_copy_has_no_new_owner_and_is_assigned_again_before_it_leads() 
     let ck = cluster.node(1);
     ck.protocol().report_damaged(P, ck.topology().partitions[0].replicas[0].uid);
     cluster.until(1, "no node leads", |topology| topology.partitions[0].leader.is_none()).await;
-    tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    calls.wait_for(2).await;
     assert_eq!(calls.take(), ["node-1 no longer leads", "node-1 leaves the partition to nobody"]);
     // After a refusal, the node is elected again, and that election isn't unclean.
     must_fail.store(true, Ordering::Relaxed);
