@@ -141,7 +141,20 @@ func (w *worker) handle(ctx context.Context, job Job, result chan<- error) {
 		}
 		result <- err
 	}()
-	err = w.handler(ctx, job)
+	err = copyFailure(w.handler(ctx, job))
+}
+
+// copyFailure returns an error with the text and retry delay of err, whose methods can't panic. Those of err can, for
+// example if it is a nil pointer.
+func copyFailure(err error) error {
+	if err == nil {
+		return nil
+	}
+	failure := errors.New(err.Error())
+	if delayed, isDelayed := errors.AsType[*retryAfterError](err); isDelayed {
+		return RetryAfter(delayed.delay, failure)
+	}
+	return failure
 }
 
 // keepLease extends a lease until ctx ends. It returns an error if the lease is lost or runs out before.

@@ -92,6 +92,7 @@ export class Worker implements AsyncDisposable {
     while (!stop.aborted) {
       try {
         const room = await this.#room.take(stop);
+        if (stop.aborted) return;
         mayBeReady = mayBeReady ? await this.#lease(room) : await this.#queue.ready({ signal: stop });
       } catch (error) {
         if (stop.aborted) return;

@@ -153,7 +153,9 @@ class AsyncWorker:
             return str(error), None
         except RetryLater as retry:
             return retry.reason, retry.delay
-        except Exception as error:
+        except asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit:
+            raise
+        except BaseException as error:
             _log.exception("job %s of queue %s failed", job.id, self._queue.name)
             return str(error) or type(error).__name__, None
         return None
@@ -161,7 +163,7 @@ class AsyncWorker:
     async def _hold(self, job: Job, until: float) -> None:
         """Extends the lease, which lasts at least until `until`. Returns when it can no longer be kept."""
         # The lease began before its response arrived, so a slow response leaves less than a third to wait.
-        pause = until - self._visibility * 2 / 3 - monotonic()
+        pause, is_failing = until - self._visibility * 2 / 3 - monotonic(), False
         with suppress(ClosedError, LeaseLostError, TimeoutError):
             while True:
                 async with asyncio.timeout(until - monotonic()):
@@ -170,10 +172,13 @@ class AsyncWorker:
                     try:
                         await self._queue.extend(job, self._visibility)
                         until, pause = asked + self._visibility, asked + self._visibility / 3 - monotonic()
+                        is_failing = False
                     except ClosedError, LeaseLostError:
                         raise
-                    except ClusterKitError:
-                        pause = WORKER_PAUSE
+                    except ClusterKitError as error:
+                        if not is_failing:
+                            _log.warning("could not extend the lease of job %s, and will retry: %s", job.id, error)
+                        pause, is_failing = WORKER_PAUSE, True
 
     async def _report(self, job: Job, failure: tuple[str, float | None] | None) -> None:
         """Retries for the duration of a lease; after that, another worker may have the job."""

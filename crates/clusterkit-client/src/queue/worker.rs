@@ -21,7 +21,7 @@ pub struct WorkerOptions {
     pub concurrency: usize,
     /// Duration of a lease. Default: 30 s. The worker extends the lease after each third of this time. If the
     /// process fails, other workers get its jobs after this time. Should be longer than the [deadline](Queue::deadline)
-    /// of the queue: if the request for a lease takes longer than the lease, the handler is cancelled at once.
+    /// of the queue: if the request for a lease takes longer than the lease, the handler may start, but is cancelled at once.
     pub visibility: Duration,
 }
 
@@ -196,17 +196,23 @@ impl RunningJob {
     /// Extends the lease regularly. Returns when the lease has expired or is lost.
     async fn hold(&mut self) {
         let mut extend_at = self.until - self.visibility / 3 * 2;
+        let mut is_failing = false;
         while Instant::now() < self.until {
             sleep_until(extend_at.min(self.until)).await;
             let asked = Instant::now();
             let extended = timeout_at(self.until, self.queue.extend(&self.job, self.visibility)).await;
-            extend_at = match extended {
+            (extend_at, is_failing) = match extended {
                 Ok(Ok(())) => {
                     self.until = asked + self.visibility;
-                    asked + self.visibility / 3
+                    (asked + self.visibility / 3, false)
                 }
-                Ok(Err(Error::LeaseLost { .. })) => return,
-                Ok(Err(_)) | Err(_) => Instant::now() + WORKER_PAUSE,
+                Ok(Err(Error::LeaseLost { .. })) | Err(_) => return,
+                Ok(Err(error)) => {
+                    if !is_failing {
+                        warn!(job = %self.job.id, %error, "could not extend a lease; trying again");
+                    }
+                    (Instant::now() + WORKER_PAUSE, true)
+                }
             };
         }
     }

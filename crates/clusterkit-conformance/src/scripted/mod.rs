@@ -30,12 +30,15 @@ use self::watches::{
     a_watch_reports_lost_changes_and_resumes_in_all_partitions, a_watch_resumes_after_its_last_position,
 };
 use self::workers::{
+    a_handler_outlives_its_first_lease_despite_a_failed_extension,
     a_repeated_wait_for_jobs_asks_only_for_the_remaining_time,
+    a_stopping_worker_runs_the_job_of_a_lease_that_is_under_way,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_worker_cancels_the_handler_when_its_lease_runs_out,
     a_worker_counts_a_lease_from_the_start_of_its_request,
     a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
     a_worker_extends_a_lease_that_took_long_to_get, a_worker_pauses_if_its_queue_is_missing_at_once,
+    a_worker_repeats_a_failed_lease_and_stops_after_repeating_a_failed_ack,
 };
 use self::writes::{
     a_request_about_a_job_in_another_lane_is_not_repeated,
@@ -136,6 +139,9 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_worker_extends_a_lease_that_took_long_to_get,
     a_worker_counts_a_lease_from_the_start_of_its_request,
     a_worker_cancels_the_handler_when_its_lease_runs_out,
+    a_handler_outlives_its_first_lease_despite_a_failed_extension,
+    a_worker_repeats_a_failed_lease_and_stops_after_repeating_a_failed_ack,
+    a_stopping_worker_runs_the_job_of_a_lease_that_is_under_way,
     durations_of_leases_and_retries_are_sent_in_milliseconds,
 ];
 

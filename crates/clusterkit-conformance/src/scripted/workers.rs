@@ -19,7 +19,7 @@ pub(super) async fn a_worker_pauses_if_its_queue_is_missing_at_once(language: La
     let cluster = Cluster::start(|_, _| Reaction::problem(404, "", "")).await;
     let (client, started) = (connect(&language, &cluster).await, Instant::now());
     client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 30_000})).await;
-    until(|| cluster.lines().iter().filter(|line| line.contains("/ready")).count() >= 4).await;
+    until(|| request_count(&cluster, "/ready") >= 4).await;
     assert!(started.elapsed() >= Duration::from_millis(500));
 }
 
@@ -67,13 +67,14 @@ async fn expect_cancellation(client: &Driver, cluster: &Cluster) {
 }
 
 /// Starts nodes that respond to the first leases with `leases`, and to extensions with `extensions`, of which the last one repeats.
+/// Acknowledgements count as extensions.
 async fn leasing(leases: Vec<Reaction>, extensions: Vec<Reaction>) -> Cluster {
     let (lease_count, extension_count) = (AtomicUsize::new(0), AtomicUsize::new(0));
     Cluster::start(move |seen, _| {
         if seen.line.contains("/lease") {
             let lease = leases.get(lease_count.fetch_add(1, Ordering::Relaxed)).cloned();
             lease.unwrap_or_else(|| Reaction::json(r#"{"jobs":[]}"#))
-        } else if seen.line.contains("/extend") {
+        } else if seen.line.contains("/extend") || seen.line.contains("/ack") {
             extensions[extension_count.fetch_add(1, Ordering::Relaxed).min(extensions.len() - 1)].clone()
         } else {
             Reaction::Hang
@@ -84,6 +85,15 @@ async fn leasing(leases: Vec<Reaction>, extensions: Vec<Reaction>) -> Cluster {
 
 fn extended() -> Reaction {
     Reaction::json(r#"{"success":true}"#)
+}
+
+/// Ends a call at once with a temporary error.
+fn disk_full() -> Reaction {
+    Reaction::problem(507, "no_space", r#","retryable":true"#)
+}
+
+fn request_count(cluster: &Cluster, path: &str) -> usize {
+    cluster.lines().iter().filter(|line| line.contains(path)).count()
 }
 
 fn delayed(seconds: &str) -> Reaction {
@@ -142,4 +152,43 @@ pub(super) async fn a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_
             && cluster.lines()[2..4] == ["n1 POST /v1/extend direct 1.1.1", "n1 POST /v1/extend direct 1.1.2"]
     })
     .await;
+}
+
+pub(super) async fn a_handler_outlives_its_first_lease_despite_a_failed_extension(language: Language) {
+    retry_until_true(async || {
+        let cluster = leasing(vec![leased(JOB)], vec![disk_full(), extended()]).await;
+        let client = start_worker(&language, &cluster, 1_500).await;
+        tokio::select! {
+            _ = client.call("worker_cancelled", json!({})) => false,
+            () = until(|| request_count(&cluster, "/v1/extend") >= 4) => true,
+        }
+    })
+    .await;
+}
+
+pub(super) async fn a_worker_repeats_a_failed_lease_and_stops_after_repeating_a_failed_ack(
+    language: Language,
+) {
+    let cluster = leasing(vec![disk_full(), leased(JOB)], vec![disk_full(), extended()]).await;
+    let client = start_worker(&language, &cluster, 600_000).await;
+    assert_eq!(client.ok("worker_next", json!({})).await["id"], JOB);
+    client.ok("worker_finish", json!({"job": JOB})).await;
+    client.ok("worker_stop", json!({})).await;
+    assert_eq!(request_count(&cluster, "/v1/ack"), 2, "{:?}", cluster.lines());
+}
+
+/// Otherwise the job would wait for the end of its lease, and lose a try.
+pub(super) async fn a_stopping_worker_runs_the_job_of_a_lease_that_is_under_way(language: Language) {
+    let cluster = leasing(vec![delayed("1"), leased(JOB)], vec![extended()]).await;
+    let client = start_worker(&language, &cluster, 600_000).await;
+    until(|| !cluster.lines().is_empty()).await;
+    let stop = async {
+        client.ok("worker_stop", json!({})).await;
+        assert_eq!(request_count(&cluster, "/v1/ack"), 1, "{:?}", cluster.lines());
+    };
+    let run = async {
+        client.ok("worker_next", json!({})).await;
+        client.ok("worker_finish", json!({"job": JOB})).await;
+    };
+    tokio::join!(biased; stop, run);
 }
