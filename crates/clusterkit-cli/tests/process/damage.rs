@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use crate::harness::{NodePlan, Running, clusterkit, eventually, plans};
+use crate::harness::{NodePlan, Running, clusterkit, eventually, finish, plans};
 use crate::http::{ask, serves, single, try_ask};
 
 /// Default number of rounds for each kind of damage. `CLUSTERKIT_DAMAGE_ROUNDS` overrides it.
@@ -263,18 +263,42 @@ fn a_missing_log_segment_is_repaired() {
 }
 
 #[test]
-fn a_node_stops_instead_of_acknowledging_a_write_to_a_removed_log() {
-    for (log, write) in [
-        ("partitions/log", ["kv", "put", "k", "v"].as_slice()),
-        ("raft", &["role", "set", "r", "--allow", "*:*:read"]),
+fn a_node_stops_instead_of_acknowledging_a_write_to_a_removed_or_replaced_log() {
+    for (log, is_replaced, write) in [
+        ("partitions/log", false, ["kv", "put", "k", "v"].as_slice()),
+        ("partitions/log", true, &["kv", "put", "k", "v"]),
+        ("raft", false, &["role", "set", "r", "--allow", "*:*:read"]),
     ] {
         let home = tempfile::tempdir().expect("a directory");
         let (plan, mut node) = single(&home);
-        fs::rename(plan.dir.join(log), home.path().join("moved")).expect("moved");
+        if is_replaced {
+            let files = fs::read_dir(plan.dir.join(log))
+                .expect("a directory")
+                .map(|file| file.expect("a file").path());
+            let copy = home.path().join("copy");
+            for file in
+                files.filter(|file| file.extension().is_some_and(|it| it == "seg")).collect::<Vec<_>>()
+            {
+                fs::copy(&file, &copy).and_then(|_| fs::rename(&copy, &file)).expect("replaced");
+            }
+        } else {
+            fs::rename(plan.dir.join(log), home.path().join("moved")).expect("moved");
+        }
         let mut writer =
             Running::start(clusterkit(&[write, &["--url", &plan.http]].concat()), home.path(), "writer");
         let (status, error) = (node.wait(), node.stderr());
         assert!(!status.success() && error.contains("removed or replaced"), "{log}: {status}: {error}");
         assert!(!writer.wait().success(), "{log}");
     }
+}
+
+/// Without both, the node would serve empty replicas as if they were complete.
+#[test]
+fn a_node_refuses_to_start_without_its_partitions_and_its_list_of_replicas() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    node.kill();
+    fs::remove_dir_all(plan.dir.join("partitions")).expect("removed");
+    fs::remove_file(plan.dir.join("replicas")).expect("removed");
+    finish(plan.command()).assert_refused(1, "replicas is gone");
 }

@@ -10,7 +10,7 @@
 //! 1. write the identity, with a new random store id for this directory;
 //! 2. write the identity, with the cluster that the node belongs to;
 //! 3. create the log in `raft/log`, which contains the same store id, and later all votes and entries.
-//!    Nothing has been promised to other nodes yet;
+//!    Also write an empty list of replicas. Nothing has been promised to other nodes yet;
 //! 4. write the identity, with the note that step 3 is complete. Only now the Raft group opens, votes and
 //!    acknowledges.
 //!
@@ -20,6 +20,7 @@
 //!
 //! - `raft/` has files, but the identity is missing or names no cluster: `raft/` is created after step 2;
 //! - step 4 is noted, but the log is missing: it was durable before;
+//! - step 4 is noted, but the list of replicas is missing: without it, lost data would pass for empty replicas;
 //! - the log names another store: somebody has copied one of the files.
 //!
 //! A vote can't be missing from a log that has later entries, because both are changes of the same log, and
@@ -33,7 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clusterkit_core::forming::{Candidate, Vote};
-use clusterkit_core::id::{ClusterId, NodeId, StoreId};
+use clusterkit_core::id::{ClusterId, NodeId, PartitionId, ReplicaUid, StoreId};
 use clusterkit_storage::disk::{Disk, DiskLock};
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,8 @@ use crate::coordinator::raft::RaftFiles;
 use crate::error::{DataDirError, DirResult};
 
 const IDENTITY_FILE: &str = "identity";
+/// File with the replicas for which the node may have data.
+pub(super) const REPLICAS_FILE: &str = "replicas";
 const LOCK_FILE: &str = "lock";
 /// Directory of the control plane's log, vote and snapshot.
 const RAFT_DIR: &str = "raft";
@@ -95,6 +98,7 @@ impl DataDir {
         }
         let opened = Self { disk, dir: dir.to_owned(), identity, lock: Arc::new(lock) };
         opened.check_raft_belongs(is_new)?;
+        opened.check_replicas_listed()?;
         // Also if nothing has changed, because the directory entry may not be durable yet.
         opened.save()?;
         Ok(opened)
@@ -138,6 +142,11 @@ impl DataDir {
         match &mut self.identity.membership {
             Some(membership) if !membership.log_written => {
                 let files = RaftFiles::open(disk, &dir, store, true)?;
+                notes::write(
+                    &*self.disk,
+                    self.dir.join(REPLICAS_FILE),
+                    &Vec::<(PartitionId, ReplicaUid)>::new(),
+                )?;
                 membership.log_written = true;
                 self.save()?;
                 Ok(files)
@@ -166,6 +175,18 @@ impl DataDir {
             return Ok(());
         }
         Err(DataDirError::of_lost(file, dir, !is_new))
+    }
+
+    /// Fails if a member has lost its list of replicas.
+    fn check_replicas_listed(&self) -> DirResult<()> {
+        let file = self.dir.join(REPLICAS_FILE);
+        let is_expected = self.identity.membership.as_ref().is_some_and(|membership| membership.log_written);
+        let exists =
+            self.disk.exists(&file).map_err(|source| DataDirError::Disk { dir: self.dir.clone(), source })?;
+        if is_expected && !exists {
+            return Err(DataDirError::FileMissing { file, dir: self.raft_dir() });
+        }
+        Ok(())
     }
 
     fn raft_dir(&self) -> PathBuf {

@@ -21,7 +21,7 @@ use super::access::AccessTask;
 use super::admission::is_dialable;
 use super::cluster;
 use super::controller::{self, ControllerInput, INBOX_MAX};
-use super::identity::{DataDir, Membership};
+use super::identity::{DataDir, Membership, REPLICAS_FILE};
 use super::notes::{self, KnownMembers, ReplicaNotes, StoredRecord};
 use super::replica_reports::ReplicaReports;
 use super::search;
@@ -53,8 +53,6 @@ const DEFAULT_ROUTE_ADDRS: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
 /// cluster. In this time the members of the older cluster greet it several times and can claim it again.
 const SUPERSEDED_DELAY: Duration = Duration::from_secs(2);
 
-/// File that lists the replicas for which the program's hooks may hold resources.
-const REPLICAS_FILE: &str = "replicas";
 /// File that lists the last known addresses of the other members.
 pub(crate) const MEMBERS_FILE: &str = "members";
 

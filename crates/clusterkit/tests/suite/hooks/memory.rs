@@ -3,7 +3,7 @@
 use clusterkit::hooks::Stage;
 use clusterkit::testing::Cluster;
 use clusterkit::{Builder, Topology};
-use clusterkit_storage::disk::Disk;
+use clusterkit_storage::checked::write_checked;
 
 use super::recorder::Recorders;
 use super::{led, node};
@@ -40,7 +40,8 @@ async fn stages_after_a_restart(in_memory: bool, keeps_list: bool) -> Vec<Stage>
         cluster.stop(follower).await;
     } else {
         cluster.kill(follower).await;
-        cluster.disk(follower).remove("/data/replicas".as_ref()).expect("the file exists");
+        let empty = clusterkit_wire::versioned::encode(1, &Vec::<()>::new());
+        write_checked(cluster.disk(follower), "/data/replicas".as_ref(), &empty).expect("written");
     }
     recorders.forget(follower);
     launch(&mut cluster, &recorders, follower, in_memory).await;
