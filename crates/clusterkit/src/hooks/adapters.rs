@@ -182,6 +182,8 @@ impl PartitionHooks {
     /// Calls the two hooks of the node that receives a copy.
     async fn copy(&self, context: Context, partition: PartitionId, from: Option<Arc<Node>>) -> HookResult {
         let replica = (context.node.id.clone(), partition);
+        // A repeated copy that is interrupted may have cleared the storage.
+        self.awaiting_copy.lock().insert(replica.clone());
         (self.changed)(context.ck.clone(), partition, (from.clone(), context.node)).await?;
         (self.assigned)(context.ck, partition, from).await?;
         self.awaiting_copy.lock().remove(&replica);

@@ -184,3 +184,31 @@ async fn the_last_copy_has_no_new_owner_and_is_assigned_again_before_it_leads() 
     assert!(calls.ends_with(&["node-1 copies from nobody", "node-1 leads"].map(String::from)), "{calls:?}");
     assert!(!must_fail.load(Ordering::Relaxed));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_whose_repeated_copy_was_interrupted_is_assigned_again_before_it_leads() {
+    let (calls, must_hang) = (Calls::default(), Arc::new(AtomicBool::new(false)));
+    let (mut cluster, [leader, follower, free]) = start(|builder| {
+        let (calls, must_hang) = (calls.clone(), Arc::clone(&must_hang));
+        builder.partition_hooks(PartitionHooks::new().on_partition_assigned(move |ck, _, from| {
+            calls.note(format!("{} copies from {}", ck.node_id(), name(from.as_ref())));
+            let hangs = from.is_some() && must_hang.load(Ordering::Relaxed);
+            async move { if hangs { std::future::pending().await } else { Ok(()) } }
+        }))
+    })
+    .await;
+    calls.take();
+    must_hang.store(true, Ordering::Relaxed);
+    let [leader_id, follower_id, free_id] = [leader, follower, free].map(node);
+    cluster.net().partition(&[&[follower_id.as_str()], &[leader_id.as_str(), free_id.as_str()]]);
+    let is_out_of_sync = |topology: &Topology| !topology.partitions[0].in_sync.contains(&follower_id);
+    cluster.until(free, "the follower is out of sync", is_out_of_sync).await;
+    cluster.net().heal();
+    calls.wait_for(1).await;
+    assert_eq!(calls.take(), [format!("{follower_id} copies from {leader_id}")]);
+    cluster.kill(leader).await;
+    cluster.until(follower, "the data is lost", |topology| topology.partitions[0].lacks_data(topology)).await;
+    cluster.node(follower).admin().accept_loss(&[P]).await.expect("the data is lost");
+    assert_eq!(led(&cluster).await, follower);
+    assert!(calls.take().contains(&format!("{follower_id} copies from nobody")));
+}
