@@ -608,6 +608,9 @@ impl Settings {
                 return Err(InvalidSettings::Address { what, addr: addr.clone() });
             }
         }
+        if let Some(host) = self.allowed_hosts.iter().find(|host| host.contains(['/', ' ', '\t', ','])) {
+            return Err(InvalidSettings::AllowedHost(host.clone()));
+        }
         if self.cluster_name.is_empty()
             || self.cluster_name.len() > CLUSTER_NAME_BYTES_MAX
             || self.cluster_name.contains(char::is_control)

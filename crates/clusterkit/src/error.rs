@@ -279,6 +279,11 @@ pub enum InvalidSettings {
         /// The given value.
         addr: String,
     },
+    /// An entry of [`allowed_hosts`](crate::Builder::allowed_hosts) is a URL or a list.
+    #[error(
+        "invalid allowed host {0:?}; use one name for each entry, such as kv.example.com, without a scheme or a path"
+    )]
+    AllowedHost(String),
     /// The cluster name is empty, too long, or has control characters.
     #[error("invalid cluster name; use 1 to 64 bytes without control characters")]
     ClusterName,

@@ -89,6 +89,7 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
     check(&["--config", "no-such-file.yaml"], "cannot read no-such-file.yaml: ");
     check(&["--listen", "127.0.0.1"], "invalid --listen \"127.0.0.1\"; use host:port, as in 127.0.0.1:7000");
     check(&["--seeds", "10.0.0.1"], "invalid --seeds \"10.0.0.1\"; use host:port");
+    check(&["--allowed-hosts", "https://kv.example.com"], "invalid allowed host \"https://kv.example.com\"");
     check(&["--tls-cert", "node.pem"], "--tls-cert, --tls-key or --tls-ca is missing");
     check(&["--join-token-file", &unknown], "invalid join token");
     check(&["--join-token", "ckj_secret"], "unexpected argument '--join-token'");
@@ -330,4 +331,12 @@ fn a_limit_of_file_sizes_is_reported_by_a_command_without_a_node() {
     let mut limited = with_ulimit("-f 0");
     limited.env("HOME", home.path()).args(["context", "add", "a", "--url", "127.0.0.1:1"]);
     finish(limited).assert_refused(1, "File too large");
+}
+
+#[test]
+fn a_node_with_a_cluster_id_does_not_form_a_cluster() {
+    let home = tempfile::tempdir().expect("a directory");
+    let options = ["--bootstrap", "--cluster-id=0123456789abcdef", "--join-timeout=2s"];
+    let finished = finish(NodePlan::new(home.path(), "node-1", &options).command());
+    assert!(finished.code == Some(1) && finished.stderr.contains("join"), "{}", finished.stderr);
 }
