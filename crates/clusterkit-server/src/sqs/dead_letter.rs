@@ -84,8 +84,8 @@ async fn move_all(
         // A lease counts as a receive, so a wrong destination has to fail first.
         destination_of(from, arn)?.settings().await?;
     }
-    // A message whose lease has just ended still counts as leased.
-    let mut left = counts.ready + counts.blocked + counts.leased;
+    // A message whose lease has just ended still counts as leased. A delayed message can become due during the move.
+    let mut left = counts.ready + counts.blocked + counts.leased + counts.delayed;
     // Batches grow only while the destination keeps up, so that few messages are leased in vain.
     let mut batch_size = 1;
     while left > 0

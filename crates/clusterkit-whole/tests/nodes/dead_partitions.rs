@@ -317,6 +317,68 @@ fn a_move_of_sqs_messages_is_not_completed_while_a_message_is_leased() {
 }
 
 #[test]
+fn a_message_that_becomes_due_during_a_move_does_not_hide_a_leased_one() {
+    let mut cluster = formed();
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "to"}));
+    send(&mut cluster, request_to("POST", "/v1/queues/to/rate_limit", r#"{"capacity":1,"refill_rate":1}"#));
+    received(&mut cluster, "from", &json!({"VisibilityTimeout": "600"}));
+    enqueue_with_headers(&mut cluster, "from", &vec![json!({}); 5]);
+    sqs(&mut cluster, "SendMessage", &json!({"QueueUrl": "from", "MessageBody": "x", "DelaySeconds": 1}));
+    let task = json!({"SourceArn": arn("from"), "DestinationArn": arn("to")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 503);
+    assert_eq!(ready_jobs(&mut cluster, "to"), 6);
+}
+
+#[test]
+fn sqs_messages_are_not_moved_to_another_namespace() {
+    let mut cluster = formed();
+    send(&mut cluster, request_to("PUT", "/v1/queues/to?ns=other", "{}"));
+    let foreign = "arn:aws:sqs:local:other:to";
+    enqueue_with_headers(&mut cluster, "from", &[json!({":DeadLetterQueueSourceArn": foreign})]);
+    let policy = json!({"deadLetterTargetArn": foreign, "maxReceiveCount": 1}).to_string();
+    for (action, input) in [
+        ("StartMessageMoveTask", json!({"SourceArn": arn("from")})),
+        ("SetQueueAttributes", json!({"QueueUrl": "from", "Attributes": {"RedrivePolicy": policy}})),
+    ] {
+        let (status, error) = sqs(&mut cluster, action, &input);
+        assert!(status == 400 && error.to_string().contains("namespace"), "{action}: {error}");
+    }
+}
+
+/// Sends a message to the group `g` of a FIFO queue, which is created if necessary. Returns the id of the message.
+fn send_to_group(cluster: &mut Cluster<ClusterKit>, queue: &str, body: &str) -> Value {
+    let attributes = json!({"FifoQueue": "true", "ContentBasedDeduplication": "true"});
+    sqs(cluster, "CreateQueue", &json!({"QueueName": queue, "Attributes": attributes}));
+    let message = json!({"QueueUrl": queue, "MessageBody": body, "MessageGroupId": "g"});
+    sqs(cluster, "SendMessage", &message).1["MessageId"].take()
+}
+
+#[test]
+fn sqs_messages_are_deduplicated_for_five_minutes() {
+    let mut cluster = formed();
+    let [first, early, late] = [0, 290, 20].map(|seconds| {
+        cluster.run_for(Duration::from_secs(seconds));
+        send_to_group(&mut cluster, "q.fifo", "same")
+    });
+    assert!(first == early && late.is_string() && first != late, "{first}, {early}, {late}");
+}
+
+#[test]
+fn a_moved_sqs_message_blocks_its_group_after_any_number_of_receives() {
+    let mut cluster = formed();
+    send_to_group(&mut cluster, "q.fifo", "first");
+    send_to_group(&mut cluster, "q.fifo", "second");
+    let task = json!({"SourceArn": arn("q.fifo"), "DestinationArn": arn("q.fifo")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
+    let receive = json!({"QueueUrl": "q.fifo", "MaxNumberOfMessages": 2, "VisibilityTimeout": 1});
+    for _ in 0..12 {
+        let (_, found) = sqs(&mut cluster, "ReceiveMessage", &receive);
+        assert!(found["Messages"][0]["Body"] == "first" && found["Messages"][1].is_null(), "{found}");
+        cluster.run_for(Duration::from_secs(2));
+    }
+}
+
+#[test]
 fn messages_to_dead_partitions_do_not_delay_edges_between_the_others() {
     let mut cluster = formed();
     let (alive, _) = names(&cluster);
