@@ -116,6 +116,9 @@ class Files(Case):
         done = subprocess.run(["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True)
         self.assertEqual((done.returncode, [line for line in done.stderr.splitlines() if unit.name in line]), (0, []))
 
+    def test_the_unit_overrides_no_setting_of_the_configuration_file(self):
+        self.assertEqual(re.findall(r" --[\w-]+", (DEPLOY / "systemd/clusterkit.service").read_text()), [" --config"])
+
     @needs_debian
     def test_the_image_has_licences(self):
         run(DEPLOY / "image-files.sh", BINARY, self.directory)

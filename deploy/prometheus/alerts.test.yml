@@ -17,6 +17,16 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitUnavailable", severity="critical", job="clusterkit"}' }
 
+  - name: one node that is down doesn't make the cluster unavailable
+    interval: 1m
+    input_series:
+      - { series: 'up{job="clusterkit", instance="a"}', values: 0x10 }
+      - { series: 'up{job="clusterkit", instance="b"}', values: 1x10 }
+    promql_expr_test:
+      - eval_time: 2m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples: []
+
   - name: no node responds
     interval: 1m
     input_series:
@@ -77,6 +87,25 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitErrors", severity="critical", job="clusterkit"}' }
 
+  - name: the errors exceed the limit only if each code counts
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_service_calls_total{job="clusterkit"}', values: 0+850x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="internal"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="no_space"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="node_stopped"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="not_all_replicas"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="not_enough_replicas"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="not_formed"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="outcome_unknown"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="overloaded"}', values: 0+1x10 }
+      - { series: 'clusterkit_service_call_errors_total{job="clusterkit", code="unavailable"}', values: 0+1x10 }
+    promql_expr_test:
+      - eval_time: 10m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitErrors", severity="critical", job="clusterkit"}' }
+
   - name: a cluster stays degraded
     interval: 1m
     input_series:
@@ -116,6 +145,30 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitDiskFillsUp", severity="warning", job="clusterkit", instance="a"}' }
+
+  - name: a disk stays close to its reserve
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_data_disk_reserve_bytes{job="clusterkit", instance="a"}', values: 100x20 }
+      - { series: 'clusterkit_data_disk_free_bytes{job="clusterkit", instance="a"}', values: 300x20 }
+    promql_expr_test:
+      - eval_time: 16m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitDiskFillsUp", severity="warning", job="clusterkit", instance="a"}' }
+
+  - name: a node refuses requests for a moment, and later all the time
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_request_memory_refusals_total{job="clusterkit", instance="a"}', values: 0 50x19 60+10x15 }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count_over_time(ALERTS{alertstate="firing"}[20m])
+        exp_samples: []
+      - eval_time: 33m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitRequestMemoryFull", severity="warning", job="clusterkit", instance="a"}' }
 
   - name: a certificate is not renewed
     interval: 1m

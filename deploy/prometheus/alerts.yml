@@ -18,7 +18,7 @@ groups:
 
       - alert: ClusterKitErrors
         expr: >
-          sum by (job) (rate(clusterkit_service_call_errors_total{code=~"internal|no_space|not_all_replicas|not_enough_replicas|outcome_unknown|overloaded|unavailable"}[5m]))
+          sum by (job) (rate(clusterkit_service_call_errors_total{code=~"internal|no_space|node_stopped|not_all_replicas|not_enough_replicas|not_formed|outcome_unknown|overloaded|unavailable"}[5m]))
           / sum by (job) (rate(clusterkit_service_calls_total[5m])) > 0.01
         for: 5m
         labels: { severity: critical }
@@ -44,6 +44,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes of {{ $labels.job }} keep failing. Run clusterkit events."
+
+      # Most of these requests are refused before they count as calls, so ClusterKitErrors misses them.
+      - alert: ClusterKitRequestMemoryFull
+        expr: rate(clusterkit_request_memory_refusals_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing requests for lack of memory. Find the clients, or raise request_memory."
 
       - alert: ClusterKitDiskFillsUp
         expr: >

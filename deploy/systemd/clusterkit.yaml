@@ -3,6 +3,7 @@
 node_id: node-1
 # Another directory also needs ReadWritePaths= in the unit: `systemctl edit clusterkit`.
 data_dir: /var/lib/clusterkit
+log_format: text
 
 # For a cluster of three machines:
 # listen: ":7000"

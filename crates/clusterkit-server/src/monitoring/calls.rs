@@ -176,7 +176,7 @@ impl CallMetrics {
 pub(crate) fn is_failure_of_cluster(error: Code) -> bool {
     error == code::INTERNAL
         || error == code::OUTCOME_UNKNOWN
-        || error.is_retryable() && error != code::NOT_LEADER
+        || error.is_retryable() && error != code::NOT_LEADER && error != code::RATE_LIMITED
 }
 
 fn rounded_micros(duration: Duration) -> u64 {
@@ -230,7 +230,7 @@ mod tests {
         calls.record(10, call("kv.get", 900, Some(code::KEY_NOT_FOUND)));
         calls.record(12, call("kv.write", 1, None));
         calls.record(12, call("kv.write", 60, Some(code::NOT_ENOUGH_REPLICAS)));
-        calls.record(12, call("queue.lease", 20_000, None));
+        calls.record(12, call("queue.lease", 20_000, Some(code::RATE_LIMITED)));
         calls.record(13, call("kv.write", 1, None));
         let summary = |it: &SecondStats| {
             (it.reads, it.writes, it.errors, it.write_percentile(50), it.write_percentile(99))

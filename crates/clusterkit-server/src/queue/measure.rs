@@ -208,6 +208,19 @@ mod tests {
         numbers.into_iter().map(|number| (number.to_string(), status)).collect()
     }
 
+    #[test]
+    fn each_gauge_reports_the_value_that_it_is_named_after() {
+        let status = QueueStatus {
+            counts: JobCounts { ready: 1, blocked: 2, leased: 3, delayed: 4, dead: 5 },
+            ready_since: Some(LogTime(SystemClock.wall().0 - 1_000_000_000)),
+            ..queues([0], 0)[0].1
+        };
+        let [counts @ .., (_, age)] =
+            GAUGES.map(|(name, _, value)| (name.split('_').nth(2).unwrap(), value(&status)));
+        assert_eq!(counts, [("ready", 1), ("blocked", 2), ("leased", 3), ("delayed", 4), ("dead", 5)]);
+        assert!((900_000..1_100_000).contains(&age), "{age}");
+    }
+
     /// Returns the numbers of ready jobs that a node reports if it leads partitions with these queues.
     fn reported(partitions: impl IntoIterator<Item = Vec<(String, QueueStatus)>>) -> Vec<u64> {
         let measures = QueueMeasures::default();
