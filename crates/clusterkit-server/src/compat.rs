@@ -263,7 +263,7 @@ fn set(request: &mut HttpRequest) -> Result<Write> {
 
 fn publish(request: &mut HttpRequest) -> Result<Enqueue> {
     let queue = topic(request)?;
-    let payload = required(request.query.payload.take(), "payload")?;
+    let payload = required(request.bytes("payload")?, "payload")?;
     Ok(Enqueue { queue, jobs: vec![NewJob::new(payload)] })
 }
 

@@ -133,7 +133,10 @@ fn jobs_can_be_pushed_and_popped_without_leases() {
     let published = ask("POST", "/publish?topic=news&payload=a%20b", &[], "").json();
     assert_eq!((&published["topic"], &published["status"]), (&json!("news"), &json!("published")));
     assert_eq!(ask("GET", "/topics", &[], "").json(), json!({ "topics": ["a", "news"], "count": 2 }));
-    for browser in ["sec-fetch-site: cross-site", "sec-fetch-site: same-site", "user-agent: Mozilla/5.0"] {
+    let prefetch = "sec-fetch-site: none\r\nsec-purpose: prefetch";
+    for browser in
+        ["sec-fetch-site: cross-site", "sec-fetch-site: same-site", "user-agent: Mozilla/5.0", prefetch]
+    {
         let foreign = ask("GET", "/consume?topic=news", &[browser], "");
         assert_eq!(
             (foreign.status(), foreign.json()["code"].clone()),
@@ -148,6 +151,8 @@ fn jobs_can_be_pushed_and_popped_without_leases() {
         assert_eq!(none, json!({ "message": null, "status": "no_messages" }));
     }
     assert_eq!(ask("GET", "/consume", &[], "").status(), 400);
+    ask("POST", "/publish?topic=news&payload=%ff%00", &[], "");
+    assert_eq!(ask("POST", "/v1/queues/news/lease", &[], "").json()["jobs"][0]["payload_base64"], "/wA=");
     assert_eq!(ask("POST", "/publish?topic=sale&payload=100%", &[], "").status(), 200);
     assert_eq!(ask("GET", "/consume?topic=sale", &[], "").json()["message"]["payload"], "100%");
 }

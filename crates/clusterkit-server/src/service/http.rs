@@ -79,8 +79,8 @@ pub(crate) struct QueryParams {
     prefix: Option<String>,
     /// Name of the topic.
     pub(crate) topic: Option<String>,
-    /// Text of the message.
-    pub(crate) payload: Option<String>,
+    /// The message. Percent-encode bytes that aren't text.
+    payload: Option<String>,
     /// With `prefix`: only keys of this partition.
     pub(crate) partition: Option<u32>,
     /// The amount, 1 by default. It can be negative.
