@@ -346,7 +346,7 @@ Examples:
     /// Cancel the drain of a node; the node stays in the cluster
     #[command(after_help = "Example:\n  clusterkit node cancel-drain node-2")]
     CancelDrain(NodeName),
-    /// Allow a drained node to join again; it joins as soon as its process runs
+    /// Allow a drained node to join again when its process runs, or cancel its unfinished drain
     #[command(after_help = "Example:\n  clusterkit node rejoin node-2")]
     Rejoin(NodeName),
     /// Remove a node from the list of nodes after it has left; with --force, also if it is lost for good
@@ -592,10 +592,10 @@ mod tests {
             "invalid value 'x' for '--expect <N>': invalid digit found in string",
         );
         check(&["dev", "--nodes", "10"], "invalid value '10' for '--nodes <N>': 10 is not in 1..=9");
-        check(
-            &["node", "remove", "a", "--force"],
-            "the following required arguments were not provided: --yes",
-        );
+        for line in ["node remove a --force", "queue purge q", "queue delete q", "data-loss accept"] {
+            let args: Vec<_> = line.split(' ').collect();
+            check(&args, "the following required arguments were not provided: --yes");
+        }
         check(
             &["serve", "--key-hash", "x"],
             "invalid value 'x' for '--key-hash <NAME>': unknown key hash; use crc16-slots, fnv1a32, md5-be32, sha256-be32 or xxh3-64",

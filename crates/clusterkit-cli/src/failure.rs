@@ -188,7 +188,9 @@ pub(crate) enum Failure {
     #[error("the data belongs to the user with the id {owner}; run the command with `sudo -u '#{owner}'`")]
     OtherOwner { owner: u32 },
     /// Standard output cannot be written. All other IO errors have their own variants.
-    #[error("cannot write to standard output: {0}; check the pipe or file that receives it")]
+    #[error(
+        "cannot write to standard output: {0}; check the pipe or file that receives it; a change may have taken effect"
+    )]
     Output(#[from] io::Error),
     /// The server of the public port ended unexpectedly.
     #[error("the server of the public port has failed; see the log and restart the node")]

@@ -58,6 +58,9 @@ impl Line {
         if key_bytes == 0 {
             return invalid(KvRefusal::KeyEmpty.to_string());
         }
+        if self.expires_at_ms == Some(u64::MAX) {
+            return invalid("`expires_at_ms` is too large; omit it if the key doesn't expire".to_owned());
+        }
         let Some(value) = from_base64(&self.value_base64) else {
             return invalid("`value_base64` is not base64; encode it as in /wA=".to_owned());
         };
@@ -131,6 +134,10 @@ mod tests {
         check(r#"{"key_base64":"?","value_base64":""}"#, "`key_base64` is not base64; encode it as in /wA=");
         check(r#"{"key":"a","value_base64":"?"}"#, "`value_base64` is not base64; encode it as in /wA=");
         check(r#"{"key":"","value_base64":""}"#, "the key is empty; use at least one byte");
+        check(
+            &format!(r#"{{"key":"a","value_base64":"","expires_at_ms":{}}}"#, u64::MAX),
+            "`expires_at_ms` is too large; omit it if the key doesn't expire",
+        );
         let value = "A".repeat(VALUE_BYTES_MAX / 3 * 4 + 4);
         let long = format!(r#"{{"key":"a","value_base64":"{value}"}}"#);
         check(

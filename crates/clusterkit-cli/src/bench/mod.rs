@@ -60,7 +60,14 @@ async fn finish(
     let outcome = signals.unless_received(Box::pin(parts)).await.unwrap_or(Err(Failure::Interrupted));
     let outcome = outcome.and_then(|reports| report::print(&reports, format.output()));
     let Some(removal) = removal else { return outcome };
-    signals.clean_up(Box::pin(removal)).await.unwrap_or(Err(Failure::Interrupted)).and(outcome)
+    let mut removal = Box::pin(removal);
+    // Only a second signal aborts the removal.
+    if !matches!(outcome, Err(Failure::Interrupted))
+        && let Some(removed) = signals.unless_received(&mut removal).await
+    {
+        return removed.and(outcome);
+    }
+    signals.clean_up(removal).await.unwrap_or(Ok(())).and(Err(Failure::Interrupted))
 }
 
 /// Returns a client for the measured cluster. Starts a temporary cluster first if `nodes` is set.

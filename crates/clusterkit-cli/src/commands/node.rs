@@ -37,7 +37,7 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
         // The same request as to cancel a drain, for a node that has already left.
         cli::Node::Rejoin(NodeName { node }) => {
             let changed = admin.cancel_drain(node).await?;
-            let now = "can join again; it joins as soon as its process runs, but needs a new join token if the CA was rotated meanwhile";
+            let now = "is no longer drained; if it has left, it joins as soon as its process runs, but needs a new join token if the CA was rotated meanwhile";
             print_change(output, node, &changed, now, "has not left")
         }
         cli::Node::Remove { node, force, yes: _ } => {

@@ -22,7 +22,8 @@ type NodeWithPid<'a> = (&'a NodePlan, Option<u32>);
 pub(super) fn addresses(home: &ClusterDir, nodes: &[NodeWithPid<'_>], formed: &FormedCluster) -> String {
     let (first, _) = nodes[0];
     let (url, authority, data) = (first.url(), &first.public_addr, home.path.display());
-    let fate = if home.temporary.is_some() { "removed at exit; keep it with --data DIR" } else { "kept" };
+    let fate =
+        if home.temporary.is_some() { "removed at exit; keep it with `dev --data DIR`" } else { "kept" };
     let joined = format!("{} joined", counted(nodes.len(), "node"));
     let led = format!("{} led", counted(formed.topology.partitions.len(), "partition"));
     let mut text = format!(" ✓ {joined:<22}{}\n", seconds(formed.joined));

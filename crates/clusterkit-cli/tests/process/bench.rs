@@ -81,6 +81,17 @@ fn a_benchmark_removes_its_keys_when_its_terminal_is_closed() {
 }
 
 #[test]
+fn a_first_interrupt_does_not_abort_the_removal() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (node, _running) = single(&home);
+    let load = ["bench", "graph", "--json", "--url", &node.http, "--clients=2", "--seconds=1"];
+    let mut bench = Running::start(clusterkit(&load), home.path(), "bench");
+    bench.wait_for("ops_per_s");
+    bench.terminate();
+    assert_eq!(node.ask(&["graph", "stats", "--ns", "bench", "--json"]).json()["nodes"], 0);
+}
+
+#[test]
 fn a_queue_benchmark_measures_and_removes_its_queues() {
     let home = tempfile::tempdir().expect("a directory");
     let (node, _running) = single(&home);

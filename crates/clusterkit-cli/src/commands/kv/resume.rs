@@ -21,8 +21,9 @@ pub(super) fn resumable(failure: Failure, resume: impl FnOnce(&Failure) -> Optio
 pub(super) fn command(verb: &str, what: &str, options: &[&str], to: &KvRemote) -> String {
     let endpoint = &to.remote.endpoint;
     let context = endpoint.named_context();
-    let named = [("--ns", to.ns.as_deref()), ("--url", endpoint.url.as_deref())];
-    let named = named.into_iter().filter_map(|(name, value)| Some([name, value?])).flatten();
+    // A namespace can begin with `-`.
+    let namespace = to.ns.as_ref().map(|name| format!("--ns={name}"));
+    let named = namespace.as_deref().into_iter().chain(endpoint.url.iter().flat_map(|url| ["--url", url]));
     let named = named.chain(endpoint.credential_options(context.as_deref()));
     let is_like_option = what.starts_with('-') && what != "-";
     let what = is_like_option.then_some("--").into_iter().chain((!what.is_empty()).then_some(what));
@@ -56,7 +57,7 @@ mod tests {
         check("it's", &[], &[], r" 'it'\''s'");
         check("-x", &[], &[], " -- -x");
         check("-", &["--offset", "7"], &[], " --offset 7 -");
-        check("a", &[], &["--url", "http://b:1", "--ns", "t1"], " --ns t1 --url http://b:1 a");
+        check("a", &[], &["--url", "http://b:1", "--ns=-t1"], " --ns=-t1 --url http://b:1 a");
     }
 
     /// With `--offset`, an import would skip keys that only the previous cluster has.
