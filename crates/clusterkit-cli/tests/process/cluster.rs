@@ -129,6 +129,7 @@ fn commands_show_the_cluster_and_drain_and_remove_a_node() {
         .assert_refused(1, "there is no node \"node-33\"; did you mean `node-3`?");
     plans[1].ask(&["partition", "explain", "99"]).assert_refused(1, "");
     plans[1].ask(&["node", "remove", "node-3", "--force"]).assert_refused(2, "--yes");
+    plans[1].ask(&["node", "remove", "node-3"]).assert_refused(1, "drain it first");
 
     let drained = ask(&["node", "drain", "node-3"]);
     assert!(drained.ends_with("node-3 has left the cluster; its process ends by itself\n"), "{drained}");
@@ -261,6 +262,19 @@ fn recover_warns_if_a_log_was_set_aside() {
     std::fs::create_dir(plan.dir.join("partitions/log.damaged-2")).expect("created");
     let report = run(&["recover", "--json", "--data-dir", plan.dir.to_str().expect("text")]).json();
     assert!(report["warning"].as_str().is_some_and(|text| text.contains("log.damaged-2")), "{report}");
+}
+
+#[test]
+fn recover_makes_a_new_cluster_with_the_old_data() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    assert_eq!(plan.ask(&["kv", "put", "k", "kept"]).code, Some(0));
+    node.kill();
+    let report = run(&["recover", "--yes", "--json", "--data-dir", plan.dir.to_str().expect("text")]).json();
+    let _node = plan.start();
+    assert_eq!(plan.wait_until("healthy")["cluster"]["id"], report["new_cluster"]);
+    crate::http::serves(&plan);
+    assert_eq!(ask(&plan.http, "GET", "/v1/kv/k", &[], "").body, "kept");
 }
 
 #[test]

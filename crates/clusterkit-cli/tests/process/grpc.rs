@@ -93,12 +93,25 @@ async fn values_are_written_conditionally_read_and_deleted() {
     assert_eq!((found.exists, found.description.expect("there").value_bytes), (true, 3));
 
     let delete = v1::DeleteRequest { key: "a".into(), ..v1::DeleteRequest::default() };
+    let stale = v1::DeleteRequest { condition: if_version(version), ..delete.clone() };
+    assert_eq!(refused(client.delete(stale)).await.0, Code::Aborted);
     assert_eq!(fine(client.delete(delete)).await.written.expect("written").existed, Some(true));
     assert!(!fine(client.exists(key("a"))).await.exists);
     let empty = refused(client.put(put("", "x"))).await;
     assert_eq!((empty.0, empty.1.reason.as_str()), (Code::InvalidArgument, "invalid_value"));
     let large = refused(client.put(put("a", &"x".repeat(5 << 20)))).await;
     assert_eq!((large.0, large.1.reason.as_str()), (Code::OutOfRange, "too_large"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_exists_only_in_its_namespace() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let mut client = client(&plan).await;
+
+    fine(client.put(v1::PutRequest { namespace: "tenant".into(), ..put("a", "one") })).await;
+    assert!(fine(client.exists(v1::ReadRequest { namespace: "tenant".into(), ..key("a") })).await.exists);
+    assert_eq!(value(&mut client, "a").await, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -309,10 +309,17 @@ fn queue_commands_work_like_the_http_routes() {
     done(&["rate-limit", "mail", "--per-second", "2.5", "--burst", "10"]);
     assert!(done(&["stats", "mail"]).contains("2.5 per second, bursts of 10"));
     done(&["rate-limit", "mail", "--off"]);
+    for _ in 0..4 {
+        done(&["enqueue", "mail", "x", "--max-retries", "0"]);
+        let leased: Value = serde_json::from_str(&done(&["lease", "mail", "--json"])).expect("JSON");
+        let [id, lease] = ["id", "lease_id"].map(|field| leased["jobs"][0][field].as_str().expect("text"));
+        done(&["nack", id, lease]);
+    }
     done(&["dlq", "list", "mail"]);
-    assert!(done(&["dlq", "replay", "mail"]).contains("0 jobs are requeued"));
-    assert!(done(&["dlq", "purge", "mail"]).contains("0 jobs are removed"));
-    assert!(done(&["purge", "mail", "--yes"]).contains("1 job removed"));
+    assert!(done(&["dlq", "replay", "mail", "--jobs", "1"]).contains("1 job is requeued"));
+    assert!(done(&["dlq", "purge", "mail", "--jobs", "1"]).contains("1 job is removed"));
+    assert!(done(&["dlq", "purge", "mail"]).contains("2 jobs are removed"));
+    assert!(done(&["purge", "mail", "--yes"]).contains("2 jobs removed"));
     done(&["delete", "mail", "--yes"]);
     plan.ask(&["queue", "stats", "mail"]).assert_refused(1, "no such queue");
 }
@@ -789,6 +796,14 @@ async fn queues_can_be_used_over_grpc() {
     call!(delete, QueueRequest { queue: queue() }).expect("there");
     let gone = call!(stats, StatsRequest { queue: queue() }).expect_err("it is gone");
     assert_eq!(gone.code(), Code::NotFound);
+
+    let grouped =
+        |key: &'static str| v1::NewJob { idempotency_key: key.into(), group: "g".into(), ..job(key) };
+    let jobs = ["one", "two", "one"].map(grouped).to_vec();
+    let enqueued = call!(enqueue, EnqueueRequest { queue: queue(), jobs: jobs }).expect("enqueued").jobs;
+    assert_eq!(enqueued.iter().map(|job| job.duplicate).collect::<Vec<_>>(), [false, false, true]);
+    let leased = call!(lease, LeaseRequest { queue: queue(), max_jobs: 2 }).expect("leased").jobs;
+    assert_eq!(leased.iter().map(|job| &job.payload[..]).collect::<Vec<_>>(), [b"one"]);
 }
 
 #[test]

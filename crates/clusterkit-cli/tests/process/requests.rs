@@ -77,6 +77,7 @@ fn invalid_requests_get_the_right_error_code_and_change_nothing() {
     let strange = batch(json!([{"op": "delete", "key": "k", "colour": "red"}]));
     let unknown = batch(json!([{"op": "delete", "key": "k"}, {"op": "explode", "key": "k"}]));
     let blind = json!({"operations": [{"op": "delete", "key": "k", "if_exists": true}]}).to_string();
+    let blind_atomic = batch(json!([{"op": "delete", "key": "k", "if_exists": true}]));
     let swap = json!({"operations": [{"op": "getset", "key": "k", "value": "x"}]}).to_string();
 
     let cases: &[Case<'_>] = &[
@@ -107,6 +108,8 @@ fn invalid_requests_get_the_right_error_code_and_change_nothing() {
         ("POST", "/v1/kv/batch", &[JSON], &half, (400, "missing_parameter")),
         ("POST", "/v1/kv/batch?ack=leader", &[JSON], &blind, (400, "invalid_value")),
         ("POST", "/v1/kv/batch?ack=leader", &[JSON], &swap, (400, "invalid_value")),
+        ("POST", "/v1/kv/batch?ack=leader", &[JSON], &blind_atomic, (400, "invalid_value")),
+        ("DELETE", "/v1/kv?prefix=k&ack=leader", &[], "", (400, "invalid_value")),
         ("POST", "/v1/kv/k/getset?ack=leader", &[], "x", (400, "invalid_value")),
         // Conditions that the route can't check.
         ("DELETE", "/v1/kv?prefix=k", &[&old], "", (400, "invalid_value")),

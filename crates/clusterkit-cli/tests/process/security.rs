@@ -430,6 +430,33 @@ fn a_node_warns_if_tls_handshakes_with_a_member_keep_failing() {
 }
 
 #[test]
+fn nodes_form_a_cluster_with_the_certificates_of_the_operator() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.distinguished_name.push(rcgen::DnType::CommonName, "CA of the operator");
+    let ca = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().expect("a key"))
+        .expect("a CA");
+    let ca_file = write_pem(&home, "ca.pem", "CERTIFICATE", ca.der());
+    let options = ["--cluster-name=own", "--partitions=1", "--replication-factor=2", "--tls-ca", &ca_file];
+    let mut plans = crate::harness::plans(&home, 2, &options);
+    for NodePlan { id, more, .. } in &mut plans {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a valid name");
+        let uri = format!("spiffe://own/node/{id}").try_into().expect("a URI");
+        params.subject_alt_names.push(rcgen::SanType::URI(uri));
+        let certificate = params.signed_by(&key, &ca).expect("a certificate");
+        let certificate = write_pem(&home, &format!("{id}.pem"), "CERTIFICATE", certificate.der());
+        let key = write_pem(&home, &format!("{id}.key"), "PRIVATE KEY", &key.serialize_der());
+        more.extend([format!("--tls-cert={certificate}"), format!("--tls-key={key}")]);
+    }
+    let _nodes = crate::harness::formed(&plans);
+    let status =
+        crate::harness::run(&["status", "--url", &format!("https://{}", plans[0].http), "--ca", &ca_file]);
+    assert!(status.stdout.contains("node-2"), "{status:?}");
+}
+
+#[test]
 fn the_public_port_presents_the_certificate_of_the_operator() {
     let home = tempfile::tempdir().expect("a directory");
     let write = |name, label, der: &[u8]| write_pem(&home, name, label, der);

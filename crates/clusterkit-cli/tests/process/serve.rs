@@ -231,3 +231,26 @@ fn a_listen_address_that_resolves_to_loopback_is_reported() {
     plan.node = "127.1:0".to_owned();
     plan.start().wait_for("the listen address resolves to loopback");
 }
+
+#[test]
+fn the_options_of_a_node_take_effect() {
+    let home = tempfile::tempdir().expect("a directory");
+    let options = [
+        "--bootstrap",
+        "--partitions=1",
+        "--replication-factor=1",
+        "--weight=7",
+        "--key-hash=fnv1a32",
+        "--advertise-http=kv.example.com:81",
+        "--disk-reserve=20MiB",
+    ];
+    let plan = NodePlan::new(home.path(), "node-1", &options);
+    let _node = plan.start();
+    plan.wait_until("healthy");
+    let shown = plan.ask(&["node", "show", "node-1", "-o", "json"]).json();
+    assert_eq!((&shown["weight"], &shown["public_addr"]), (&7.into(), &"kv.example.com:81".into()));
+    let body = |path| crate::http::ask(&plan.http, "GET", path, &[], "").body;
+    assert!(body("/v1/topology").contains("fnv1a32"));
+    crate::http::serves(&plan);
+    assert!(body("/metrics").contains(&format!("\nclusterkit_data_disk_reserve_bytes {}\n", 20 << 20)));
+}

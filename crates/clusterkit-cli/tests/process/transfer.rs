@@ -452,6 +452,13 @@ fn a_deletion_with_a_lost_response_warns_that_it_may_continue() {
 }
 
 #[test]
+fn a_data_loss_is_accepted_only_for_the_named_partitions() {
+    let responses = vec![(200, json!({"changed": true})), (200, json!({"partitions": []}))];
+    let accepted = run_at_scripted_node("data-loss accept 0 --yes", responses);
+    assert!(accepted.stdout.starts_with("1 partition will"), "{accepted:?}");
+}
+
+#[test]
 fn a_watched_status_in_json_reports_an_outage_on_standard_error() {
     let responses = vec![
         (503, json!({"code": "no_controller", "detail": "an outage"})),

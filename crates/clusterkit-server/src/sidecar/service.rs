@@ -229,6 +229,36 @@ mod tests {
         assert_matches!(found.unwrap().into_inner().owner, Some(FoundOwner::Lease(_)));
     }
 
+    async fn lease_of(leader: &OwnerApi) -> v1::Lease {
+        let found = leader.find_owner(Request::new(v1::FindOwnerRequest::default())).await.unwrap();
+        let Some(FoundOwner::Lease(lease)) = found.into_inner().owner else { panic!("another leader") };
+        lease
+    }
+
+    async fn refusal_of_write(leader: &OwnerApi, lease: v1::Lease) -> Status {
+        let write = v1::ReplicateRequest { lease: Some(lease), body: Bytes::new() };
+        leader.replicate(Request::new(write)).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn a_lease_of_an_earlier_epoch_is_refused() {
+        let home = tempfile::tempdir().unwrap();
+        let leader = start(home.path(), "first", None, Outcome::Done(Bytes::new())).await;
+        let lease = lease_of(&leader).await;
+        let stale = v1::Lease { epoch: lease.epoch - 1, ..lease };
+        let checked = leader.check_lease(Request::new(stale)).await.unwrap_err();
+        assert_eq!(checked.code(), tonic::Code::FailedPrecondition);
+        assert_eq!(refusal_of_write(&leader, stale).await.code(), tonic::Code::FailedPrecondition);
+    }
+
+    #[tokio::test]
+    async fn a_write_fails_if_the_program_of_the_leader_refuses_it() {
+        let home = tempfile::tempdir().unwrap();
+        let leader = start(home.path(), "first", None, Outcome::Refused("the disk is full".into())).await;
+        let status = refusal_of_write(&leader, lease_of(&leader).await).await;
+        assert!(status.message().contains("the disk is full"), "{status}");
+    }
+
     #[tokio::test]
     async fn only_a_prepared_replica_gets_writes() {
         let (home, done) = (tempfile::tempdir().unwrap(), Outcome::Done(Bytes::new()));
@@ -252,10 +282,7 @@ mod tests {
         let refusal = Outcome::Refused("the disk is full".into());
         let _follower = start(home.path(), "second", Some(node.protocol().node_addr()), refusal).await;
         node.watch().wait_for(|topology| topology.partitions[0].in_sync.len() == 2).await.unwrap();
-        let found = leader.find_owner(Request::new(v1::FindOwnerRequest::default())).await.unwrap();
-        let Some(FoundOwner::Lease(lease)) = found.into_inner().owner else { panic!("another leader") };
-        let write = v1::ReplicateRequest { lease: Some(lease), body: Bytes::new() };
-        let status = leader.replicate(Request::new(write)).await.unwrap_err();
+        let status = refusal_of_write(&leader, lease_of(&leader).await).await;
         assert!(
             ["second", "the disk is full"].iter().all(|part| status.message().contains(part)),
             "{status}"
