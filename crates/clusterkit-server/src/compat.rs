@@ -263,7 +263,9 @@ fn set(request: &mut HttpRequest) -> Result<Write> {
 
 fn publish(request: &mut HttpRequest) -> Result<Enqueue> {
     let queue = topic(request)?;
-    let payload = required(request.bytes("payload")?, "payload")?;
+    // A payload with a `%` that isn't an escape is text.
+    let payload = request.bytes("payload").unwrap_or_else(|_| request.query.payload.take().map(Bytes::from));
+    let payload = required(payload, "payload")?;
     Ok(Enqueue { queue, jobs: vec![NewJob::new(payload)] })
 }
 

@@ -80,7 +80,7 @@ pub(crate) struct QueryParams {
     /// Name of the topic.
     pub(crate) topic: Option<String>,
     /// The message. Percent-encode bytes that aren't text.
-    payload: Option<String>,
+    pub(crate) payload: Option<String>,
     /// With `prefix`: only keys of this partition.
     pub(crate) partition: Option<u32>,
     /// The amount, 1 by default. It can be negative.
