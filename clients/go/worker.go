@@ -144,8 +144,8 @@ func (w *worker) handle(ctx context.Context, job Job, result chan<- error) {
 	err = copyFailure(w.handler(ctx, job))
 }
 
-// copyFailure returns an error with the text and retry delay of err, whose methods can't panic. Those of err can, for
-// example if it is a nil pointer.
+// copyFailure copies the text and the retry delay of err. The methods of err can panic, for example if err is a nil
+// pointer; those of the copy can't.
 func copyFailure(err error) error {
 	if err == nil {
 		return nil

@@ -158,7 +158,8 @@ impl Admin<'_> {
 
     /// Gives up the acknowledged writes of `partitions` that exist only in unavailable replicas. The live
     /// replica with the most data then becomes the leader of each partition. If the program doesn't
-    /// [report positions](crate::hooks::PartitionHandler::reports_position), the one with the lowest node id does, even if it is empty.
+    /// [report positions](crate::hooks::PartitionHandler::reports_position), the live replica with the lowest node id becomes
+    /// the leader, even if it is empty.
     /// [`Partition::unavailable_complete_replicas`] lists the unavailable replicas; if one of them returns
     /// before that, no data is lost.
     ///

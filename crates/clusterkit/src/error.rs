@@ -490,6 +490,12 @@ pub enum DataDirError {
         /// The inconsistency.
         source: InvalidState,
     },
+    /// The list of the node's replicas is missing. The node can only start again if exactly this file is restored.
+    #[error("{} is gone, so the node can't tell whether it has lost data; {START_EMPTY}", file.display())]
+    ReplicaListMissing {
+        /// The missing file.
+        file: PathBuf,
+    },
     /// A file has a valid checksum, but its contents cannot be decoded. As with [`Damaged`](Self::Damaged),
     /// keep a copy for analysis.
     #[error("{} cannot be read: {}; {START_EMPTY}", file.display(), ErrorChain(source))]

@@ -337,6 +337,5 @@ fn a_limit_of_file_sizes_is_reported_by_a_command_without_a_node() {
 fn a_node_with_a_cluster_id_does_not_form_a_cluster() {
     let home = tempfile::tempdir().expect("a directory");
     let options = ["--bootstrap", "--cluster-id=0123456789abcdef", "--join-timeout=2s"];
-    let finished = finish(NodePlan::new(home.path(), "node-1", &options).command());
-    assert!(finished.code == Some(1) && finished.stderr.contains("join"), "{}", finished.stderr);
+    finish(NodePlan::new(home.path(), "node-1", &options).command()).assert_refused(1, "found no cluster");
 }

@@ -184,7 +184,7 @@ impl DataDir {
         let exists =
             self.disk.exists(&file).map_err(|source| DataDirError::Disk { dir: self.dir.clone(), source })?;
         if is_expected && !exists {
-            return Err(DataDirError::FileMissing { file, dir: self.raft_dir() });
+            return Err(DataDirError::ReplicaListMissing { file });
         }
         Ok(())
     }
