@@ -308,3 +308,18 @@ fn a_starting_node_proposes_no_change_of_the_ca() {
     starting.terminate();
     assert!(!starting.stdout().contains("proposing"), "{}", starting.stdout());
 }
+
+#[test]
+fn only_a_node_without_a_majority_marks_its_responses_as_stale() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 2, &["--partitions=1", "--replication-factor=2"]);
+    let mut nodes = formed(&plans);
+    let is_stale = || {
+        let reply = crate::http::try_ask(&plans[0].http, "GET", "/v1/kv/k?read=any", &[], "");
+        reply.is_ok_and(|reply| reply.header("ck-stale") == Some("true"))
+    };
+    assert!(!is_stale());
+    nodes.iter_mut().for_each(Running::kill);
+    let _alone = plans[0].start();
+    eventually("a stale response", || is_stale().then_some(()));
+}

@@ -146,21 +146,3 @@ fn a_dead_replica_blocks_only_writes_with_ack_all() {
     assert!(String::from_utf8_lossy(refused.body()).contains("not_all_replicas"), "{refused:?}");
     send(&mut cluster, put("quorum"));
 }
-
-#[test]
-fn only_the_reads_of_a_node_without_a_majority_are_marked_as_stale() {
-    let mut cluster = Cluster::new(1, serve);
-    cluster.form(NODES);
-    send(&mut cluster, request_to("PUT", "/v1/kv/k", "value"));
-    let is_stale = |cluster: &mut Cluster<ClusterKit>| {
-        cluster.run_for(Duration::from_secs(10));
-        let response = cluster.request(1, request_to("GET", "/v1/kv/k?read=any", "")).unwrap().unwrap();
-        assert_eq!(response.body(), "value");
-        response.headers().contains_key("ck-stale")
-    };
-    assert!(!is_stale(&mut cluster));
-    (1..=NODES).for_each(|node| cluster.kill(node));
-    cluster.start(1);
-    cluster.wait_until_up(1);
-    assert!(is_stale(&mut cluster));
-}
