@@ -370,6 +370,23 @@ fn a_worker_kills_a_command_that_has_lost_its_lease_while_standard_error_blocks(
 }
 
 #[test]
+fn a_worker_logs_why_it_cannot_extend_a_lease() {
+    let cluster = crate::secure::SecureCluster::start(1);
+    let ann = cluster.user("ann", "*:*:write");
+    cluster.admin(&["queue", "enqueue", "q", "x"]);
+    let started = cluster.home.path().join("started");
+    let script = format!("touch '{}'; exec tail -f /dev/null", started.display());
+    let args = ["queue", "worker", "q", "--visibility", "15s", "--exec", &script];
+    std::thread::scope(|scope| {
+        let worker = scope.spawn(|| cluster.command(0, &ann, &args));
+        eventually("the command", || started.exists().then_some(()));
+        cluster.admin(&["role", "set", "of-ann", "--allow", "*:*:read"]);
+        let log = worker.join().expect("no panic").stderr;
+        assert_eq!(log.matches("could not extend a lease").count(), 1, "{log}");
+    });
+}
+
+#[test]
 fn a_worker_continues_after_a_warning_that_nobody_reads() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
