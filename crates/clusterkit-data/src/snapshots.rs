@@ -450,56 +450,82 @@ impl IncomingSnapshot {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use clusterkit::EarlierRun;
     use clusterkit::net::SystemClock;
-    use clusterkit_core::id::{Epoch, Incarnation, ReplicaUid};
-    use clusterkit_core::replica::{EpochIndex, LogTime};
     use clusterkit_sim_disk::SimDisk;
-    use clusterkit_storage::state_store::{Digest, StateError};
+    use clusterkit_storage::disk::Operation;
     use clusterkit_storage::worker::IoMode;
     use futures_util::future::join_all;
 
     use super::*;
-    use crate::{Data, LogEntry, Options, QueryRequest, StateMachine, Transaction, View};
-
-    struct Nothing;
-
-    impl StateMachine for Nothing {
-        fn apply(&self, _: &LogEntry<'_>, _: &mut Transaction<'_>) -> Result<Bytes, StateError> {
-            Ok(Bytes::new())
-        }
-
-        fn query(&self, _: &QueryRequest<'_>, _: &View<'_>) -> Result<Bytes, StateError> {
-            Ok(Bytes::new())
-        }
-    }
-
-    fn key(partition: u32) -> ReplicaKey {
-        ReplicaKey { partition: PartitionId(partition), uid: ReplicaUid(u64::from(partition)) }
-    }
+    use crate::storage::tests::{DIR, Node, Registers, header, key, leave, record, set};
+    use crate::{Data, Options};
 
     async fn begin(shared: &Arc<Shared>, from: &NodeId, transfer: u64, key: ReplicaKey) -> bool {
-        let header = SnapshotHeader {
-            partition: key.partition,
-            epoch: Epoch(1),
-            uid: key.uid,
-            incarnation: Incarnation(1),
-            end: 9,
-            epochs: EpochIndex::default(),
-            time_last: LogTime(0),
-        };
+        let header = SnapshotHeader { end: 9, ..header(key, &[]) };
         shared.incoming.begin(shared, from.clone(), transfer, header, Digest::empty(9)).await
     }
 
     fn opened() -> Data {
-        let mut options =
-            Options::new("partitions").environment(Arc::new(SystemClock), Arc::new(SimDisk::new()));
+        opened_on(&SimDisk::new())
+    }
+
+    fn opened_on(disk: &SimDisk) -> Data {
+        let mut options = Options::new(DIR).environment(Arc::new(SystemClock), Arc::new(disk.clone()));
         options.io = IoMode::Threads;
-        let data = Data::new(options, Nothing);
-        data.open(Path::new("/node"), &EarlierRun::default()).unwrap();
+        let data = Data::new(options, Registers);
+        data.open(Path::new("/"), &EarlierRun::default()).unwrap();
         data
+    }
+
+    /// Returns a disk on which replica 1 has a state of several chunks, which ends at offset 6.
+    fn disk_with_state() -> SimDisk {
+        let disk = SimDisk::new();
+        let mut node = Node::with_default_states(&disk);
+        let value = "v".repeat(SNAPSHOT_CHUNK_BYTES / 3);
+        let records: Vec<_> = (0..6).map(|name| record(1, 1, set(format!("{name}={value}")))).collect();
+        node.create(key(1));
+        node.append(key(1), 0, &records);
+        node.apply(key(1), 0, &records);
+        node.maintain();
+        disk
+    }
+
+    /// Copies the state of replica 1 to replica 2. Returns the end of the copy.
+    async fn salvaged_end(data: &Data) -> Result<Option<u64>, BoxError> {
+        let copied = try_salvage(data.shared(), key(1), header(key(2), &[])).await?;
+        Ok(copied.map(|header| header.end))
+    }
+
+    #[tokio::test]
+    async fn a_salvage_without_room_can_be_repeated() {
+        let disk = disk_with_state();
+        let data = opened_on(&disk);
+        leave(&disk, SNAPSHOT_CHUNK_BYTES as u64);
+        assert_matches!(salvaged_end(&data).await, Err(_));
+        disk.set_capacity_bytes(None);
+        assert_matches!(salvaged_end(&data).await, Ok(Some(6)));
+    }
+
+    /// The engine removes a state that is reported as missing, unless the storage has failed.
+    #[tokio::test]
+    async fn a_salvage_does_not_report_a_state_as_missing_after_a_failed_read() {
+        let stored = disk_with_state();
+        for read_count in 0.. {
+            let disk = stored.fork();
+            let data = opened_on(&disk);
+            disk.fail(Operation::Read, read_count);
+            let end = salvaged_end(&data).await;
+            if disk.will_fail(Operation::Read) {
+                assert_matches!((read_count, end), (1.., Ok(Some(6))));
+                break;
+            }
+            let has_failed = data.shared().storage_handles().unwrap().snapshots.has_failed();
+            assert!(has_failed || !matches!(end, Ok(None)), "read {read_count}");
+        }
     }
 
     /// The only thread for disk work is busy until all snapshots have passed the first check of the limit.
@@ -512,7 +538,7 @@ mod tests {
             let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
             let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
             let busy = tokio::task::spawn_blocking(move || released.recv());
-            let begin = |number| begin(shared, &from, number, key(number as u32));
+            let begin = |number| begin(shared, &from, number, key(number));
             let begun = join_all((0..=SNAPSHOTS_MAX as u64).map(begin));
             let (begun, ()) = tokio::join!(biased; begun, async { release.send(()).unwrap() });
             busy.await.unwrap().unwrap();
@@ -541,7 +567,7 @@ mod tests {
         let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
         let incoming = &shared.incoming;
         for number in 0..SNAPSHOTS_MAX as u64 {
-            assert!(begin(shared, &from, number, key(number as u32)).await);
+            assert!(begin(shared, &from, number, key(number)).await);
         }
         assert!(!begin(shared, &from, 9, key(9)).await, "too many snapshots are being received");
         let now = shared.clock.now();

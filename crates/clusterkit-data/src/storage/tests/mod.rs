@@ -33,7 +33,7 @@ use super::shared::{Shared, state_of};
 use super::*;
 use crate::machine::{LogEntry as Command, QueryRequest, StateMachine, Transaction, View};
 
-pub(super) const DIR: &str = "/node";
+pub(crate) const DIR: &str = "/node";
 
 /// A state machine with registers: a command `key=value` sets a key, returns its previous value, and emits
 /// the command as an event.
@@ -57,7 +57,7 @@ impl StateMachine for Registers {
     }
 }
 
-pub(super) fn key(uid: u64) -> ReplicaKey {
+pub(crate) fn key(uid: u64) -> ReplicaKey {
     ReplicaKey { partition: PartitionId(uid as u32 + 100), uid: ReplicaUid(uid) }
 }
 
@@ -65,11 +65,11 @@ pub(super) fn is_panic(event: &StorageEvent) -> bool {
     matches!(event, StorageEvent::Failed(error) if matches!(**error, StorageError::Panicked))
 }
 
-pub(super) fn record(epoch: u64, time: u64, entry: Operation) -> Record {
+pub(crate) fn record(epoch: u64, time: u64, entry: Operation) -> Record {
     Record { epoch: Epoch(epoch), time: LogTime(time), entry }
 }
 
-pub(super) fn set(command: impl Into<Bytes>) -> Operation {
+pub(crate) fn set(command: impl Into<Bytes>) -> Operation {
     Operation::Write { request: None, payload: command.into() }
 }
 
@@ -107,8 +107,19 @@ pub(super) fn open_with(disk: &SimDisk, options: &Options) -> Result<OpenedStora
     NodeStorage::open(&disk, Path::new(DIR), options)
 }
 
+fn used_bytes(disk: &SimDisk) -> u64 {
+    disk.set_capacity_bytes(Some(u64::MAX));
+    u64::MAX - disk.free_bytes(Path::new(DIR)).unwrap()
+}
+
+/// Leaves this much free space on the disk, as if other programs used the rest.
+pub(crate) fn leave(disk: &SimDisk, free_bytes: u64) {
+    let used = used_bytes(disk);
+    disk.set_capacity_bytes(Some(used + free_bytes));
+}
+
 /// The storage of a node. Its workers run only when the test calls them.
-pub(super) struct Node {
+pub(crate) struct Node {
     pub(super) workers: Workers,
     events: Arc<Mutex<Vec<StorageEvent>>>,
     op_last: u64,
@@ -118,6 +129,12 @@ impl Node {
     pub(super) fn open(disk: &SimDisk) -> (Self, BTreeMap<ReplicaKey, RecoveredReplica>) {
         let opened = open(disk).unwrap_or_else(|error| panic!("the storage must open: {error:?}"));
         (Self::of(opened.storage), opened.recovered)
+    }
+
+    /// Opens a storage that [`Data`](crate::Data) can open afterwards, because it has the same number of state files.
+    pub(crate) fn with_default_states(disk: &SimDisk) -> Self {
+        let options = Options { state: StateOptions::Disk(state_store::Options::default()), ..options() };
+        Self::of(open_with(disk, &options).unwrap().storage)
     }
 
     pub(super) fn new() -> Self {
@@ -179,11 +196,11 @@ impl Node {
         self.log(vec![input]);
     }
 
-    pub(super) fn create(&mut self, key: ReplicaKey) {
+    pub(crate) fn create(&mut self, key: ReplicaKey) {
         self.change_now(key, LogChange::Create);
     }
 
-    pub(super) fn append(&mut self, key: ReplicaKey, first: u64, records: &[Record]) {
+    pub(crate) fn append(&mut self, key: ReplicaKey, first: u64, records: &[Record]) {
         self.change_now(key, LogChange::Append { first, records: records.to_vec() });
     }
 
@@ -195,7 +212,7 @@ impl Node {
         }
     }
 
-    pub(super) fn apply(&mut self, key: ReplicaKey, first: u64, records: &[Record]) {
+    pub(crate) fn apply(&mut self, key: ReplicaKey, first: u64, records: &[Record]) {
         self.state(StateInput::Apply(Batch::new(key, first, records.to_vec())));
     }
 
@@ -210,7 +227,7 @@ impl Node {
         }
     }
 
-    pub(super) fn maintain(&mut self) {
+    pub(crate) fn maintain(&mut self) {
         let reported = self.workers.maintenance.step(Vec::new());
         self.log(reported);
     }
@@ -246,7 +263,7 @@ impl Node {
     }
 }
 
-pub(super) fn header(key: ReplicaKey, history: &[Record]) -> SnapshotHeader {
+pub(crate) fn header(key: ReplicaKey, history: &[Record]) -> SnapshotHeader {
     SnapshotHeader {
         partition: key.partition,
         epoch: Epoch(9),

@@ -21,17 +21,6 @@ fn open_small(disk: &SimDisk) -> Node {
     Node::of(open_with(disk, &small()).unwrap().storage)
 }
 
-fn used_bytes(disk: &SimDisk) -> u64 {
-    disk.set_capacity_bytes(Some(u64::MAX));
-    u64::MAX - disk.free_bytes(Path::new(DIR)).unwrap()
-}
-
-/// Leaves this much free space on the disk, as if other programs used the rest.
-fn leave(disk: &SimDisk, free_bytes: u64) {
-    let used = used_bytes(disk);
-    disk.set_capacity_bytes(Some(used + free_bytes));
-}
-
 fn value(bytes: usize) -> Operation {
     set([b"a=", &vec![7; bytes][..]].concat())
 }
@@ -176,6 +165,30 @@ fn deleted_data_frees_disk_space() {
     let left = used_bytes(&disk) - empty;
     let (states, log) = (node.shared().store.disk_use(), *node.shared().log_metrics.size.lock());
     assert!(left < 2 << 20, "400 empty values take up {left} bytes: {states:?}, {log:?}");
+}
+
+#[test]
+fn a_state_with_many_entries_is_compacted_once_disk_space_is_scarce() {
+    let disk = SimDisk::new();
+    let mut node = open_small(&disk);
+    node.create(key(1));
+    // 12 MB of the 20 MB stay.
+    let sizes = (0..100).map(|name| (name, 200_000)).chain((0..40).map(|name| (name, 0)));
+    for (offset, (name, bytes)) in (0..).zip(sizes) {
+        node.apply(key(1), offset, &[record(1, 1, set(format!("{name}={}", "v".repeat(bytes))))]);
+        if offset == 99 {
+            node.maintain();
+        }
+    }
+    node.maintain();
+    let before = used_bytes(&disk);
+    let mut freed_bytes = || {
+        (0..8).for_each(|_| node.maintain());
+        before.saturating_sub(used_bytes(&disk))
+    };
+    assert!(freed_bytes() < 1 << 20);
+    leave(&disk, 2 * small().disk_reserve_bytes);
+    assert!(freed_bytes() > 4 << 20);
 }
 
 #[test]
