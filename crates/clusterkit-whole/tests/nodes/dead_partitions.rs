@@ -409,6 +409,33 @@ fn messages_to_a_dead_partition_are_delivered_when_it_returns() {
     assert_eq!(incoming_edge_count(&mut cluster, &dead[0]), 1);
 }
 
+#[test]
+fn the_check_of_a_graph_finds_the_edges_that_a_lost_partition_leaves_behind() {
+    let mut cluster = formed();
+    let (alive, dead) = names(&cluster);
+    for id in [&alive[0], &dead[0]] {
+        call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": id}));
+    }
+    create_edge(&mut cluster, &alive[0], &dead[0]);
+    create_edge(&mut cluster, &dead[0], &alive[0]);
+    cluster.run_for(Duration::from_secs(2));
+    let check = |cluster: &mut _| call(cluster, "GET", "/v1/graph/check", &Value::Null);
+    assert_eq!(check(&mut cluster), json!({"equal": true, "out": 2, "in": 2}));
+    lose_partition(&mut cluster, &dead[0]);
+    let lost: Vec<_> = cluster
+        .node(1)
+        .unwrap()
+        .topology()
+        .partitions
+        .iter()
+        .filter(|record| record.leader.is_none())
+        .map(|record| record.id)
+        .collect();
+    cluster.run_on(1, move |node| async move { node.admin().accept_loss(&lost).await }).unwrap().unwrap();
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(check(&mut cluster), json!({"equal": false, "out": 1, "in": 1}));
+}
+
 pub(super) fn create_edge(cluster: &mut Cluster<ClusterKit>, from: &str, to: &str) {
     let edge = json!({"label": "knows", "from": from, "to": to});
     send(cluster, request_to("POST", "/v1/graph/edges", &edge.to_string()));
