@@ -97,7 +97,8 @@ async fn events_stay_small_in_a_cluster_with_many_partitions() {
     assert!(next(&mut watch).await.data.is_some_and(|data| data.contains("\"kind\":\"lost\"")));
 
     // A client that resumed from an earlier complete position would miss the remaining events `lost`.
-    let request = Request::post("/v1/kv/watch?prefix=").body(Bytes::from("lost,0:1")).expect("a request");
+    // The newline is ignored, because a position often comes from a file.
+    let request = Request::post("/v1/kv/watch?prefix=").body(Bytes::from("0:1,lost\n")).expect("a request");
     let (mut watch, mut lost_count) = (admin.stream(request).await.expect("a stream"), 0);
     loop {
         let event = next(&mut watch).await;

@@ -53,7 +53,7 @@ fn watch(request: &mut HttpRequest) -> Result<WatchKeys> {
         partition: request.query.partition,
         resume: last
             .or_else(|| request.query.after.take())
-            .unwrap_or_else(|| String::from_utf8_lossy(&request.body).into_owned()),
+            .unwrap_or_else(|| String::from_utf8_lossy(request.body.trim_ascii()).into_owned()),
     })
 }
 
