@@ -1,5 +1,6 @@
 //! Guarantees of each kind of read, on whole nodes that fail.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clusterkit::PartitionId;
@@ -7,6 +8,7 @@ use clusterkit_api::kv::{Scan, Write};
 use clusterkit_data::{Ack, QueryError, ReadConsistency, WriteError};
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
+use clusterkit_storage::disk::Disk as _;
 use tokio::time::{sleep, timeout};
 
 use super::{NODES, Node, cluster, launch, leader, number, put, start};
@@ -267,14 +269,30 @@ fn an_isolated_node_serves_again_when_its_connections_are_back() {
     }
 }
 
-#[test]
-fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
+/// Returns a cluster whose nodes can be used before they have found a majority.
+fn launched() -> Cluster<Node> {
     let mut cluster =
         Cluster::new(1, |environment| launch(environment.data(), environment.builder().partitions(1)));
     cluster.form(NODES);
-    cluster.wait_until("the cluster is healthy", |cluster| {
-        cluster.node(1).is_some_and(|node| node.kit.health().is_healthy())
+    wait_until_healthy(&mut cluster);
+    cluster
+}
+
+fn wait_until_healthy(cluster: &mut Cluster<Node>) {
+    cluster.wait_until("all nodes are healthy", |cluster| {
+        (1..=NODES).all(|node| cluster.node(node).is_some_and(|node| node.kit.health().is_healthy()))
     });
+}
+
+fn start_alone(cluster: &mut Cluster<Node>, node: u32) {
+    cluster.start(node);
+    cluster.wait_until_up(node);
+    cluster.run_for(Duration::from_secs(10));
+}
+
+#[test]
+fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
+    let mut cluster = launched();
     let first = leader(&cluster).unwrap();
     for value in ["one", "two", "three"] {
         put(&mut cluster, first, value);
@@ -282,9 +300,7 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
     cluster.run_for(Duration::from_secs(5));
     (1..=NODES).for_each(|node| cluster.kill(node));
     for alone in 1..=NODES {
-        cluster.start(alone);
-        cluster.wait_until_up(alone);
-        cluster.run_for(Duration::from_secs(10));
+        start_alone(&mut cluster, alone);
         assert_eq!(get(&mut cluster, alone, ReadConsistency::Any), "three");
         let others = cluster.run_on(alone, |node| async move {
             let read = node.kv.read(&"key".into(), &RequestOptions::default()).await;
@@ -296,27 +312,69 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
         assert_eq!(write.unwrap_err(), ServiceError::Write(WriteError::NoPartition));
         cluster.kill(alone);
     }
-    cluster.start(1);
-    cluster.wait_until_up(1);
-    cluster.run_for(Duration::from_secs(10));
+    start_alone(&mut cluster, 1);
     (2..=NODES).for_each(|node| cluster.start(node));
-    cluster.wait_until("all serve again", |cluster| {
-        let is_healthy = |node| cluster.node(node).is_some_and(|node| node.kit.health().is_healthy());
-        (1..=NODES).all(is_healthy)
-    });
+    wait_until_healthy(&mut cluster);
     put(&mut cluster, 1, "four");
     for node in 1..=NODES {
         assert_eq!(get(&mut cluster, node, ReadConsistency::Linearizable), "four");
     }
 }
 
+/// Returns a cluster that has stored a large value under the key, and whose nodes are all down.
+fn stopped_with_value() -> Cluster<Node> {
+    let mut cluster = launched();
+    let write = Write::put("key", "v".repeat(100_000));
+    let written =
+        cluster.run_on(1, |node| async move { node.kv.write(write, &RequestOptions::default()).await });
+    written.unwrap().unwrap();
+    // Until the next checkpoint.
+    cluster.run_for(Duration::from_secs(12));
+    (1..=NODES).for_each(|node| cluster.kill(node));
+    cluster
+}
+
+/// Checks that node 1 doesn't answer while it is alone, and that it gets the value back from the other nodes.
+fn check_refusal_and_repair(cluster: &mut Cluster<Node>, refusal: QueryError) {
+    let options = RequestOptions { read: ReadConsistency::Any, ..RequestOptions::default() };
+    let read = cluster.run_on(1, |node| async move { node.kv.read(&"key".into(), &options).await.map(drop) });
+    assert_eq!(read.unwrap(), Err(ServiceError::Query(refusal)));
+    (2..=NODES).for_each(|node| cluster.start(node));
+    wait_until_healthy(cluster);
+    cluster.run_for(Duration::from_secs(10));
+    (1..=NODES).for_each(|node| cluster.kill(node));
+    start_alone(cluster, 1);
+    assert_eq!(get(cluster, 1, ReadConsistency::Any).len(), 100_000);
+}
+
+#[test]
+fn a_node_without_a_majority_does_not_answer_from_a_lost_state() {
+    for lost in ["/data/partitions", "/data/partitions/state"] {
+        let mut cluster = stopped_with_value();
+        cluster.disk(1).rename(Path::new(lost), Path::new("/elsewhere")).unwrap();
+        start_alone(&mut cluster, 1);
+        check_refusal_and_repair(&mut cluster, QueryError::Unavailable);
+    }
+}
+
+#[test]
+fn damage_that_a_node_finds_without_a_majority_is_repaired_later() {
+    let mut cluster = stopped_with_value();
+    start_alone(&mut cluster, 1);
+    let uid = cluster.node(1).unwrap().kit.protocol().last_known_topology().unwrap().partitions[0]
+        .replicas
+        .iter()
+        .find(|replica| number(&replica.node) == 1)
+        .unwrap()
+        .uid;
+    let file = format!("/data/partitions/state/{:03}.pages", uid.0);
+    (5..500).for_each(|page| cluster.disk(1).flip_bit(Path::new(&file), page * 4_096 + 100, 0).unwrap());
+    check_refusal_and_repair(&mut cluster, QueryError::Damaged);
+}
+
 /// Returns a cluster whose nodes have lost power, and a node that hadn't applied many committed records.
 fn with_backlog() -> (Cluster<Node>, u32) {
-    let mut cluster =
-        Cluster::new(1, |environment| launch(environment.data(), environment.builder().partitions(1)));
-    cluster.form(NODES);
-    cluster
-        .wait_until("the cluster is healthy", |cluster| cluster.node(1).unwrap().kit.health().is_healthy());
+    let mut cluster = launched();
     let first = leader(&cluster).unwrap();
     let slow = first % NODES + 1;
     // One sync of the log stores many commands, but each of these commands needs a turn, which takes as long.
