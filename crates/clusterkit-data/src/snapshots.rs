@@ -461,6 +461,7 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
+    use crate::storage::state_headroom;
     use crate::storage::tests::{DIR, Node, Registers, header, key, leave, record, set};
     use crate::{Data, Options};
 
@@ -504,8 +505,12 @@ mod tests {
     async fn a_salvage_without_room_can_be_repeated() {
         let disk = disk_with_state();
         let data = opened_on(&disk);
-        leave(&disk, SNAPSHOT_CHUNK_BYTES as u64);
-        assert_matches!(salvaged_end(&data).await, Err(_));
+        let reserve_bytes = data.shared().storage_handles().unwrap().disk.space().reserve_bytes;
+        // The copy can't begin, or can't finish.
+        for room_bytes in [0, SNAPSHOT_CHUNK_BYTES as u64] {
+            leave(&disk, state_headroom(reserve_bytes) + room_bytes);
+            assert_matches!(salvaged_end(&data).await, Err(_));
+        }
         disk.set_capacity_bytes(None);
         assert_matches!(salvaged_end(&data).await, Ok(Some(6)));
     }
