@@ -1,10 +1,12 @@
 //! Exports and imports of jobs.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use clusterkit_api::queue::json::{QueueEnqueuedJobs, QueueNewJob, QueueNewJobs};
+use clusterkit_api::queue::json::{QueueEnqueuedJobs, QueueJob, QueueNewJob, QueueNewJobs};
 use clusterkit_api::queue::limits::{DELAY_MAX, GROUP_BYTES_MAX, KEY_BYTES_MAX};
+use clusterkit_api::queue::{NewJob, check_jobs};
 use clusterkit_api::text::to_base64;
 use clusterkit_client::{Admin, Error};
 use futures_util::future::BoxFuture;
@@ -14,8 +16,9 @@ use serde_json::value::RawValue;
 
 use super::{InvalidLine, Listing, Page};
 
-/// A job, in the format of responses and of exports.
+/// A job in an export. Other fields are refused, so that a misspelled payload isn't dropped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Line {
     id: String,
     state: String,
@@ -35,10 +38,37 @@ pub struct Line {
     group: Option<String>,
 }
 
+impl From<QueueJob> for Line {
+    fn from(job: QueueJob) -> Self {
+        Self {
+            id: job.id,
+            state: job.state,
+            at_ms: job.at_ms,
+            reason: job.reason,
+            payload: job.payload,
+            payload_base64: job.payload_base64,
+            headers: job.headers,
+            priority: job.priority,
+            tries: job.tries,
+            max_retries: job.max_retries,
+            enqueued_at_ms: job.enqueued_at_ms,
+            group: job.group,
+        }
+    }
+}
+
 impl Line {
-    /// Parses a line.
+    /// Parses a line, and checks everything that a node would refuse. An error from a node would concern a whole batch, and
+    /// not name the line.
     pub fn parse(text: &[u8]) -> Result<Self, InvalidLine> {
-        Ok(serde_json::from_slice(text)?)
+        let line: Self = serde_json::from_slice(text)?;
+        let invalid = |error: &dyn Display| InvalidLine::Field(error.to_string());
+        if !matches!(&*line.state, "blocked" | "dead" | "delayed" | "leased" | "ready") {
+            return Err(invalid(&"unknown `state`; use ready, blocked, leased, delayed or dead"));
+        }
+        let job = NewJob::try_from(line.clone().into_new_job(0, 0)).map_err(|error| invalid(&error))?;
+        check_jobs(&[job]).map_err(|error| invalid(&error))?;
+        Ok(line)
     }
 
     /// Converts a JSON payload that contains line breaks to base64, so that the job fits into one line.
@@ -87,9 +117,9 @@ impl Line {
 /// Requests a page of jobs. Keeps only the dead jobs if `dead` is true, and only the others otherwise.
 pub fn export<'a>(admin: &'a Admin, path: &'a str, dead: bool) -> BoxFuture<'a, Result<Page, Error>> {
     Box::pin(async move {
-        let listing: Listing<Line> = admin.get(path).await?;
-        let lines = listing.items.into_iter().filter(|line| (line.state == "dead") == dead);
-        Ok(Page::new(lines.map(Line::flat), listing.next_cursor))
+        let listing: Listing<QueueJob> = admin.get(path).await?;
+        let jobs = listing.items.into_iter().filter(|job| (job.state == "dead") == dead);
+        Ok(Page::new(jobs.map(|job| Line::from(job).flat()), listing.next_cursor))
     })
 }
 
@@ -119,6 +149,21 @@ mod tests {
                 "priority":3,"tries":1,"max_retries":5,"enqueued_at_ms":7}}"#
         );
         serde_json::from_str(&text).expect("a job")
+    }
+
+    #[test]
+    fn a_line_with_a_misspelled_field_or_an_invalid_value_is_refused() {
+        let valid = serde_json::to_string(&line("1", "delayed")).expect("JSON");
+        assert!(Line::parse(valid.as_bytes()).is_ok());
+        for (from, to, part) in [
+            ("payload", "paylod", "unknown field `paylod`"),
+            ("delayed", "Delayed", "unknown `state`"),
+            (r#""priority":3"#, r#""priority":10"#, "priority"),
+            (r#""payload":1"#, r#""payload_base64":"?""#, "base64"),
+        ] {
+            let error = Line::parse(valid.replace(from, to).as_bytes()).expect_err(to).to_string();
+            assert!(error.contains(part), "{error}");
+        }
     }
 
     #[test]

@@ -182,7 +182,7 @@ fn exported_jobs_are_imported_only_once() {
     std::fs::write(file, &lines).expect("written");
     assert!(done(&["import", "new", file]).contains("2 jobs imported"));
     assert!(done(&["export", "new"]).contains("\"group\":\"g\""), "the group of a job is exported");
-    assert!(done(&["import", "new", file]).contains("0 jobs imported, 2 were already imported"));
+    assert!(done(&["import", "new", file]).contains("0 jobs imported, 2 already imported"));
     let stats = fine(&plan.http, "GET", "/v1/queues/new/stats", &Value::Null);
     assert_eq!((&stats["ready"], &stats["delayed"]), (&json!(1), &json!(1)));
     assert_eq!(done(&["pop", "new"]).trim_end(), "{\"n\": 1}");

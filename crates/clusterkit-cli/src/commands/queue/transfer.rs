@@ -44,7 +44,7 @@ pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Res
     let enqueue = async |lines: Vec<Line>| {
         nodes.request(async |admin| jobs::enqueue(admin, &path, lines.clone(), begun).await).await
     };
-    import_lines(input, jobs_max, Line::parse, enqueue, "job", "were already imported", to.remote.output())
+    import_lines(input, jobs_max, Line::parse, enqueue, "job", "already imported", to.remote.output())
         .await
         .map_err(|failure| {
             failure.advise_if_unknown("run the import again; within 24 hours, no job is added twice")
