@@ -17,6 +17,7 @@ use super::message::code::{MALFORMED, NO_HANDLER, NOT_READY, REFUSED};
 use super::message::{self, AdoptionRequest, CopyNotice, Heartbeat, HeartbeatResponse, RunStatus, kind};
 use super::shared::Shared;
 use crate::coordinator::raft::ControlView;
+use crate::coordinator::raft::RaftMessageError;
 use crate::error::reason_of;
 use crate::handle::ClusterKit;
 use crate::messages::{AnyHandler, Message};
@@ -190,6 +191,9 @@ async fn serve_raft(shared: &Shared, peer: &Peer, raft: u8, body: &[u8]) -> Serv
         (contacts.leader, contacts.unreached_since) = (Some((peer.identity.store, shared.now())), None);
     }
     group.handle(raft, body).await.map_err(|error| {
+        if let RaftMessageError::Decode(error) = &error {
+            return malformed(error);
+        }
         tracing::debug!(
             target: "clusterkit::raft", error = %ErrorChain(&error), peer = %peer.identity.node,
             "cannot process a Raft message"
@@ -274,7 +278,9 @@ mod tests {
             unanswered: Duration::ZERO,
         };
         assert!(ask(&shared, own, kind::HEARTBEAT, message::encode(&beat)).await.is_ok());
-        assert_eq!(ask(&shared, own, kind::HEARTBEAT, Bytes::new()).await, Err(MALFORMED));
+        for kind in [kind::HEARTBEAT, kind::RAFT_APPEND, kind::RAFT_VOTE] {
+            assert_eq!(ask(&shared, own, kind, Bytes::new()).await, Err(MALFORMED), "kind {kind}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

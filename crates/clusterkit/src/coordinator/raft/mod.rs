@@ -15,6 +15,8 @@ mod types;
 
 pub(crate) use self::config::ELECTION_TIMEOUT_MAX;
 pub(crate) use self::files::RaftFiles;
-pub(crate) use self::group::{ControlView, Leadership, ProposeError, ProposeResult, RaftGroup};
+pub(crate) use self::group::{
+    ControlView, Leadership, ProposeError, ProposeResult, RaftGroup, RaftMessageError,
+};
 pub(crate) use self::network::AddressBook;
 pub(crate) use self::state_machine::decode_for_fuzzing;
