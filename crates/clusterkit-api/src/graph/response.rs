@@ -76,7 +76,9 @@ pub enum GraphRefusal {
     #[error("invalid graph layout: `partition_count` is 0; use the partition count of the cluster")]
     LayoutInvalid,
     /// The node or edge doesn't exist, or the source node of a new edge doesn't exist.
-    #[error("there is no node or edge {0}; check the id and the namespace")]
+    #[error(
+        "cannot find {0}; check the id, the namespace, and whether the id is that of a node or of an edge"
+    )]
     NotFound(ElementId),
     /// Too many messages to other partitions are undelivered. Retry later.
     #[error("too many messages to other partitions are undelivered; retry later")]

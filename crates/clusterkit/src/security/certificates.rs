@@ -39,12 +39,12 @@ pub(crate) enum CertificateError {
     #[error("other machines would refuse the certificate in {}: {source}; {advice}", file.display())]
     Invalid { file: PathBuf, source: rustls::Error, advice: &'static str },
     #[error(
-        "cannot use the key in {} with the certificate in {}: {source}; check that they match, and that the key is RSA of 2,048 bits \
-         or more, P-256, P-384 or Ed25519",
+        "cannot use the key in {} with the certificate in {}: {source}; check that they match, that the node's certificate \
+         is the first in its file, and that the key is RSA of 2,048 bits or more, P-256, P-384 or Ed25519",
         files.key.display(), files.certificate.display()
     )]
     Key { files: CertificateFiles, source: rustls::Error },
-    #[error("{} has no {what} in PEM format; use a file with a -----BEGIN line, and convert DER or encrypted files with openssl", file.display())]
+    #[error("{} has no {what} in PEM format; check that the key and the certificate are not swapped, and convert DER or encrypted files with openssl", file.display())]
     Pem { file: PathBuf, what: &'static str },
     #[error("the operating system returned no random bytes: {0}; check that getrandom is allowed")]
     Random(#[from] getrandom::Error),
