@@ -113,7 +113,8 @@ fn read_token(file: Option<&Path>, variable: Option<&str>) -> Result<Option<Stri
 
 /// Replaces the CA of the context that a command uses, if the context has one. Returns the name of that context.
 pub(crate) fn replace_ca(endpoint: &Endpoint, certificate: &str) -> Result<Option<String>> {
-    let Some(name) = endpoint.context_in_use()? else { return Ok(None) };
+    // `--url` can name another cluster.
+    let Some(name) = endpoint.context_in_use()?.filter(|_| endpoint.url.is_none()) else { return Ok(None) };
     Contexts::update(|all| {
         // The public port may have a certificate of another CA, which the context has to keep.
         let has_cluster_ca =
@@ -124,8 +125,11 @@ pub(crate) fn replace_ca(endpoint: &Endpoint, certificate: &str) -> Result<Optio
     })
 }
 
-/// Returns true if a certificate has the name that clusters give their CAs.
+/// Returns true if `pem` is a single certificate, with the name that clusters give their CAs.
 fn is_cluster_ca(pem: &str) -> bool {
+    if pem.matches("-----BEGIN").count() != 1 {
+        return false;
+    }
     let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     from_base64(&base64).is_some_and(|der| String::from_utf8_lossy(&der).contains("ClusterKit CA "))
 }
@@ -164,8 +168,11 @@ impl Endpoint {
 impl Context {
     /// Replaces the CA and the token, if new ones are given.
     fn with(self, ca: Option<&Path>, token: Option<String>) -> Result<Self> {
-        let ca = ca.map(|file| fs::read_to_string(file).map_err(Failure::file("read", file))).transpose()?;
-        Ok(Self { url: self.url, ca: ca.or(self.ca), token: token.or(self.token) })
+        let read = |file: &Path| {
+            fs::read_to_string(file)
+                .map_err(|source| ConfigError::Unreadable { file: file.to_owned(), source })
+        };
+        Ok(Self { url: self.url, ca: ca.map(read).transpose()?.or(self.ca), token: token.or(self.token) })
     }
 
     /// Returns the certificates that nodes are verified with. A founding token contains one.
