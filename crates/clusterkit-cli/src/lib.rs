@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use clusterkit_core::text::without_secrets;
 use tokio::signal::unix::SignalKind;
 
 use self::cli::{Cli, Command, Kv, Node, Queue, RemoteCommand};
@@ -137,10 +138,10 @@ fn not_a_command(error: &clap::Error) -> ExitCode {
     if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS }
 }
 
-/// Prints an error as one line, even if its text has line breaks.
+/// Prints an error as one line, even if its text has line breaks. Hides secrets, because the line often ends up in a log.
 fn print_error(text: &str) {
     let lines: Vec<_> = text.lines().map(str::trim).collect();
-    terminal::note(&format!("error: {}", lines.join(" ")));
+    terminal::note(&format!("error: {}", without_secrets(&lines.join(" "))));
 }
 
 /// Like [`print_error`], but gives up after [`ERROR_TIMEOUT`]. For commands that handle signals themselves, because only

@@ -19,6 +19,27 @@ pub fn without_advice(message: &str) -> &str {
     message.split_once("; ").map_or(message, |(failure, _)| failure)
 }
 
+/// Hides the tokens and the private keys in PEM format in a text. Use it for errors and log lines that quote input, because
+/// users pass secrets in place of ids and file names.
+#[must_use]
+pub fn without_secrets(text: &str) -> String {
+    const KEY_MARK: &str = "PRIVATE KEY-----";
+    /// Length of the shortest token.
+    const TOKEN_BYTES_MIN: usize = 46;
+    let text = text.split_once(KEY_MARK).map_or(text.to_string(), |(before, key)| {
+        let after = key.rsplit_once(KEY_MARK).map_or("", |(_, after)| after);
+        format!("{before}[hidden private key]{after}")
+    });
+    let is_separator = |symbol: char| !symbol.is_ascii_alphanumeric() && !matches!(symbol, '_' | '-');
+    let hide = |part: &str| {
+        let word = part.trim_end_matches(is_separator);
+        let has_prefix = ["ck_", "ckj_", "ckf_"].iter().any(|prefix| word.starts_with(prefix));
+        let is_token = has_prefix && word.len() >= TOKEN_BYTES_MIN;
+        if is_token { part.replacen(word, "[hidden token]", 1) } else { part.to_string() }
+    };
+    text.split_inclusive(is_separator).map(hide).collect()
+}
+
 /// Displays an error followed by all of its sources, in one line. `{:#}` labels each source, for errors that end with advice.
 ///
 /// Use it in log lines too: the JSON format of `tracing-subscriber` leaves out the sources of a `&dyn Error`.
@@ -31,5 +52,26 @@ impl<E: Error + ?Sized> Display for ErrorChain<'_, E> {
         let separator = if f.alternate() { "; cause: " } else { ": " };
         let mut causes = core::iter::successors(self.0.source(), |&cause| cause.source());
         causes.try_for_each(|cause| write!(f, "{separator}{cause}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_and_private_keys_are_hidden() {
+        let random = "a-_9".repeat(11);
+        let check = |text: &str, expect: &str| {
+            assert_eq!(without_secrets(&text.replace('*', &random)), expect.replace('*', &random));
+        };
+        check("/v1/tokens/ck_*?join=ckj_*", "/v1/tokens/[hidden token]?join=[hidden token]");
+        check("cannot read ckf_*: «ck_*»", "cannot read [hidden token]: «[hidden token]»");
+        check("stack_* or ck_short", "stack_* or ck_short");
+        check(
+            "read -----BEGIN EC PRIVATE KEY-----\n*\n-----END EC PRIVATE KEY-----: no file",
+            "read -----BEGIN EC [hidden private key]: no file",
+        );
+        check("read -----BEGIN PRIVATE KEY-----\n*", "read -----BEGIN [hidden private key]");
     }
 }

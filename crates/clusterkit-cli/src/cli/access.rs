@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 use clusterkit::security::Permission;
 
-use super::Format;
+use super::{Format, not_blank};
 use crate::config::Span;
 
 #[derive(Debug, Subcommand)]
@@ -89,8 +89,19 @@ Examples:
     #[command(after_help = "Example:\n  clusterkit token revoke 3fa94c01b27e")]
     Revoke {
         /// Id of the token, as shown by token list
+        #[arg(value_parser = token_id)]
         id: String,
     },
+}
+
+/// Refuses a token in place of its id, so that the token doesn't get into the logs of proxies.
+fn token_id(text: &str) -> Result<String, &'static str> {
+    if text.starts_with("ck") {
+        return Err(
+            "this is a token, not its id; the id is the first 12 digits of `printf %s TOKEN | sha256sum`",
+        );
+    }
+    Ok(text.to_owned())
 }
 
 #[derive(Debug, Args)]
@@ -147,6 +158,7 @@ Examples:
   clusterkit status --context prod")]
     Add {
         /// Name of the context
+        #[arg(value_parser = not_blank)]
         name: String,
         /// Public address of any node of the cluster
         #[arg(long)]

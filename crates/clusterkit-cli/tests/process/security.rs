@@ -8,11 +8,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use clusterkit::security::JoinToken;
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
 use clusterkit_wire::grpc::queue::v1::{EnqueueRequest, NewJob};
 
-use crate::harness::{DEADLINE, NodePlan, Running, clusterkit, eventually, finish};
+use crate::harness::{DEADLINE, NodePlan, Running, clusterkit, eventually, finish, run};
 use crate::http::{ask, serves, single};
 use crate::secure::{Credential, SecureCluster};
 
@@ -172,6 +173,36 @@ fn a_client_that_tries_a_token_and_hangs_up_is_in_the_audit_log() {
 }
 
 #[test]
+fn a_token_in_a_url_is_hidden_in_the_audit_log() {
+    let cluster = SecureCluster::start(1);
+    let Credential::Token(token) = cluster.user("ann", "kv:*:read") else { panic!("a token") };
+    cluster.send(0, &cluster.founder(), &format!("DELETE /v1/tokens/{token}"), &[], b"");
+    eventually("the request", || find_audit_line(&cluster, &["DELETE /v1/tokens/[hidden token] from"]));
+    assert!(!cluster.nodes[0].stdout().contains(&token));
+}
+
+#[test]
+fn a_secret_in_place_of_a_file_name_or_an_id_is_not_printed() {
+    let home = tempfile::tempdir().expect("a directory");
+    let token = run(&["token", "create", "--founding"]).stdout.trim().to_owned();
+    let key = "--tls-key=-----BEGIN PRIVATE KEY-----\nckf_\n-----END PRIVATE KEY-----\n";
+    let serve = |more: &[&str]| NodePlan::new(home.path(), "node-1", more).command();
+    let ca = home.path().join("ca.pem");
+    fs::write(&ca, token.parse::<JoinToken>().expect("a token").authority_pem().expect("a CA"))
+        .expect("a file");
+    let ca = ca.to_str().expect("text");
+    for (command, part) in [
+        (clusterkit(&["token", "revoke", &token]), "not its id"),
+        (clusterkit(&["kv", "scan", "--token-file", &token]), "cannot read [hidden token]"),
+        (serve(&["--join-token-file", &token]), "cannot read [hidden token]"),
+        (serve(&[key, "--tls-cert", ca, "--tls-ca", ca]), "[hidden private key]"),
+    ] {
+        let finished = finish(command);
+        assert!(finished.stderr.contains(part) && !format!("{finished:?}").contains("ckf_"), "{finished:?}");
+    }
+}
+
+#[test]
 fn a_change_whose_token_is_not_confirmed_is_in_the_audit_log_with_its_user() {
     let mut cluster = SecureCluster::start(2);
     let user = cluster.user("ann", "kv:*:read");
@@ -318,6 +349,41 @@ fn the_token_of_the_current_context_is_private_and_not_sent_to_another_url() {
     run(&["kv", "scan", "--context", "test"]).assert_refused(2, "there is no context \"test\"");
     run(&["kv", "scan", "--context", ""]).assert_refused(2, "the value is empty");
     run(&["queue", "worker", "mail", "--exec", " "]).assert_refused(2, "the value is empty");
+}
+
+#[test]
+fn a_rotation_replaces_only_the_rotated_ca_in_a_context() {
+    let [prod, test] = [(); 2].map(|()| SecureCluster::start(1));
+    let home = prod.home.path();
+    let run = |line: &str| {
+        let mut command = clusterkit(&Vec::from_iter(line.split(' ')));
+        command.current_dir(home).env("XDG_CONFIG_HOME", home);
+        finish(command)
+    };
+    let [prod_to, test_to] = [&prod, &test].map(|cluster| {
+        format!(
+            "--url https://{} --token-file {}/founding",
+            cluster.plans[0].http,
+            cluster.home.path().display()
+        )
+    });
+    let is_replaced = |line: &str| {
+        let rotated = run(line);
+        assert_eq!(rotated.code, Some(0), "{rotated:?}");
+        rotated.stderr.contains("has the new certificate")
+    };
+    // Without padding, the base64 of two certificates is valid as a whole.
+    let own = prod.admin(&["ca", "show"]).stdout;
+    fs::write(home.join("two.pem"), format!("-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n{own}"))
+        .expect("a file");
+    run(&format!("context add prod {prod_to}"));
+    run(&format!("context add two {prod_to} --ca two.pem"));
+    assert!(!is_replaced(&format!("ca rotate --context prod {test_to}")));
+    assert!(!is_replaced("ca rotate --context two"));
+    assert!(is_replaced("ca rotate --context prod"));
+    assert_eq!(run("kv scan --context prod").code, Some(0));
+    run("kv scan --ca missing.pem").assert_refused(2, "cannot read missing.pem");
+    run(&format!("context add  {prod_to}")).assert_refused(2, "the value is empty");
 }
 
 /// A shell passes `--token-file <(command)` as a pipe, which can be read only once.

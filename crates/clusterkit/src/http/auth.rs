@@ -15,6 +15,7 @@ use axum::http::{HeaderName, Method};
 use axum::response::Response;
 use bytes::Bytes;
 use clusterkit_core::access::TokenHash;
+use clusterkit_core::text::without_secrets;
 use hyper::body::{Body as _, Frame};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -309,7 +310,7 @@ struct Action<'a> {
 
 impl fmt::Display for Action<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {:.200}", self.method, self.path)?;
+        write!(f, "{} {:.200}", self.method, without_secrets(self.path))?;
         self.peer.map_or(Ok(()), |peer| write!(f, " from {peer}"))
     }
 }
