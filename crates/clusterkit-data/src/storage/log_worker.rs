@@ -116,7 +116,7 @@ pub(crate) struct ReadTask {
 ///   `installing`, in order, and none of its changes is in `waiting`;
 /// - changes are carried out in order: while one waits for disk space, those after it wait in `waiting`, too.
 ///   Their number is limited by what leaders send without a response, because this node accepts no writes
-///   meanwhile;
+///   meanwhile. Only an installation goes first, because it may replace a large state, and so make the room;
 /// - at most one upkeep is in progress.
 pub(crate) struct LogWorker {
     log: SharedLog,
@@ -225,12 +225,17 @@ impl LogWorker {
     /// space.
     fn handle_input(&mut self, input: LogInput) -> Result<(), StorageError> {
         let Some(input) = self.unless_installing(input) else { return Ok(()) };
-        if let LogInput::Remove { key } = &input {
-            self.take_waiting(*key);
-        }
-        if !self.waiting.is_empty() && matches!(input, LogInput::Change { .. }) {
-            self.waiting.push_back(input);
-            return Ok(());
+        match &input {
+            LogInput::Remove { key } => drop(self.take_waiting(*key)),
+            // The snapshot replaces the log, so the waiting changes of the log are no longer needed.
+            LogInput::Change { key, change: LogChange::Install(_), .. } if self.written.contains_key(key) => {
+                self.take_waiting(*key);
+            }
+            LogInput::Change { .. } if !self.waiting.is_empty() => {
+                self.waiting.push_back(input);
+                return Ok(());
+            }
+            _ => {}
         }
         self.execute(input)
     }

@@ -137,3 +137,20 @@ fn nodes_that_cannot_write_at_all_answer_reads_and_recover_by_themselves() {
     cluster.wait_until("there is free space again", |cluster| put(cluster, 0).is_ok());
     assert_eq!(cluster.running().len(), NODES as usize);
 }
+
+#[test]
+fn a_follower_that_fills_its_disk_while_it_catches_up_recovers_after_the_data_is_deleted() {
+    let mut cluster = formed(1);
+    (0..300).for_each(|number| put(&mut cluster, number).unwrap());
+    cluster.kill(3);
+    cluster.erase_disk(3);
+    leave_on(cluster.disk(3), 3 * RESERVE_BYTES);
+    cluster.start(3);
+    cluster.run_for(Duration::from_secs(20));
+    let is_in_sync = |cluster: &mut Cluster<Node>| {
+        cluster.node(1).unwrap().kit.topology().partitions.iter().all(|record| record.in_sync.len() == 3)
+    };
+    assert!(!is_in_sync(&mut cluster));
+    (0..300).for_each(|number| write(&mut cluster, Write::delete(key(number))).unwrap());
+    cluster.wait_until("the follower is in sync", is_in_sync);
+}

@@ -219,12 +219,16 @@ fn a_change_does_not_overtake_waiting_ones_during_an_installation() {
     node.events();
     let append = |first, bytes| LogChange::Append { first, records: vec![record(1, 1, value(bytes))] };
     leave(&disk, 0);
-    for first in 0..12 {
-        node.change_now(key(2), append(first, 10_000));
-        if first == 5 {
-            node.change_now(key(1), LogChange::Install(header(key(1), &history)));
+    // These replicas use up the room for notes, so the installation has to wait.
+    for uid in 10.. {
+        node.create(key(uid));
+        if durable(&node).0.is_empty() {
+            break;
         }
+        node.log(vec![LogInput::Remove { key: key(uid) }]);
     }
+    node.change_now(key(1), LogChange::Install(header(key(1), &history)));
+    (0..6).for_each(|first| node.change_now(key(2), append(first, 10_000)));
     node.change_now(key(1), append(end, 1));
     // The room grows until the installation begins. The changes after it still wait.
     let (mut installations, mut inputs) = (Vec::new(), Vec::new());
@@ -244,6 +248,26 @@ fn a_change_does_not_overtake_waiting_ones_during_an_installation() {
     node.log(inputs);
     let installed = node.run(installations);
     node.log(installed);
-    assert_eq!(durable(&node).0.len(), 15);
+    assert_eq!(durable(&node).0.len(), 10);
     assert_eq!(node.fetch(key(1), end..end + 2).len(), 2);
+}
+
+#[test]
+fn an_installation_replaces_the_appends_that_wait_for_room() {
+    let disk = SimDisk::new();
+    let mut node = open_small(&disk);
+    let history = vec![record(1, 1, value(10_000)); 7];
+    node.create(key(1));
+    let end = node.receive(key(1), (&twin_of(key(9), &history), key(9)));
+    leave(&disk, 0);
+    (0..6).for_each(|first| node.append(key(1), first, &history[..1]));
+    let install = node.change(key(1), LogChange::Install(header(key(1), &history)));
+    let tasks = node.workers.log.step(vec![install]);
+    assert!(tasks.iter().any(|task| matches!(task, BackgroundTask::Install(_))));
+    disk.set_capacity_bytes(None);
+    let installed = node.run(tasks);
+    node.log(installed);
+    assert_eq!(durable(&node).0.last(), Some(&LogChangeId(8)));
+    node.append(key(1), end, &history[..1]);
+    assert_eq!(node.fetch(key(1), end..end + 1).len(), 1);
 }
