@@ -316,15 +316,16 @@ impl Data {
             ..state_store::Options::default()
         };
         let state = if *memory { StateOptions::Memory } else { StateOptions::Disk(on_disk) };
-        let (identity, salt) = (random()?, random()?);
+        let (nonce, salt) = (random()? as u32, random()?);
         let log = shared_log::Options {
             segment_bytes: *segment_bytes,
             free_bytes_min: log_headroom(*disk_reserve),
             free_bytes_min_urgent: urgent_log_headroom(*disk_reserve),
-            ..shared_log::Options::new(salt as u64)
+            ..shared_log::Options::new(salt)
         };
         let options = storage::Options {
-            identity,
+            owner: earlier.store,
+            nonce,
             placed: earlier.replicas.clone(),
             log,
             disk_reserve_bytes: *disk_reserve,
@@ -332,6 +333,10 @@ impl Data {
             shard_count: self.shared.shards.count(),
         };
         let dir = data_dir.join(dir);
+        // New storage would give up the replicas for good, even if their volume is mounted later.
+        if earlier.founded_alone && !earlier.replicas.is_empty() && !memory {
+            storage::check_present(&**disk, &dir)?;
+        }
         let mut opened = NodeStorage::open(disk, &dir, &options);
         // The states may be the last copies, so they stay if a new log is enough.
         let log_dir = Some(dir.join(storage::LOG_NAME)).filter(|log_dir| match &opened {
@@ -610,10 +615,8 @@ async fn run_shard(shared: Arc<Shared>, engine: impl Future<Output = ()>) {
     shared.stop.cancel();
 }
 
-fn random() -> Result<u128, OpenError> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(OpenError::Randomness)?;
-    Ok(u128::from_le_bytes(bytes))
+fn random() -> Result<u64, OpenError> {
+    getrandom::u64().map_err(OpenError::Randomness)
 }
 
 #[cfg(test)]

@@ -201,10 +201,10 @@ impl OpenError {
             _ => matches!(self, Self::Log(_)),
         };
         if self.is_damage() && !is_log {
-            " (move the directory of the partitions away, keep it, and start the node again: it copies the data \
+            " (add .damaged-1 to the name of the directory of the partitions, keep it, and start the node again: it copies the data \
              from other nodes; if they lack it, see \"Partitions that wait for missing data\" in docs/operations.md)"
         } else if self.is_damage() {
-            " (if other nodes have replicas of all partitions, move the directory of the partitions away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md)"
+            " (if other nodes have replicas of all partitions, add .damaged-1 to the name of the directory of the partitions and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md)"
         } else if self.is_failed_read() {
             " (check the disk, then restart; if the error remains, see \"An unreadable file\" in docs/operations.md)"
         } else if causes.any(|cause| cause.downcast_ref::<std::io::Error>().is_some()) {

@@ -731,6 +731,43 @@ async fn the_only_replica_is_not_set_aside() {
     assert!(home.join("partitions/log").is_dir());
 }
 
+/// Starts the first node, which must refuse its storage.
+async fn refusal(home: &Path) -> String {
+    let data = Data::new(data_options(), Lists);
+    let builder = ClusterKit::builder("node-1", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(home);
+    match within(data.start(builder)).await {
+        Err(clusterkit::StartError::OpenStorage { source }) => source.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_node_waits_for_its_own_partitions() {
+    let (dirs, partition) = ([(); 2].map(|()| TempDir::new().unwrap()), PartitionId(0));
+    for dir in &dirs {
+        let node = start(dir.path(), 1, &[]).await;
+        within(node.data.write(partition, "a", &write_options())).await.unwrap();
+        stop(node).await;
+    }
+    let [home, other] = dirs.each_ref().map(|dir| dir.path().join("1"));
+    let (used, kept) = (home.join("partitions"), home.join("kept"));
+    std::fs::rename(&used, &kept).unwrap();
+    assert!(refusal(&home).await.contains("are gone"));
+    std::fs::rename(other.join("partitions"), &used).unwrap();
+    assert!(refusal(&home).await.contains("belongs to another node or cluster"));
+    std::fs::remove_dir_all(&used).unwrap();
+    std::fs::rename(&kept, &used).unwrap();
+    let node = start(dirs[0].path(), 1, &[]).await;
+    assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 1);
+    stop(node).await;
+
+    std::fs::create_dir(other.join("partitions.damaged-1")).unwrap();
+    let node = start(dirs[1].path(), 1, &[]).await;
+    within(node.kit.admin().accept_loss(&[partition])).await.unwrap();
+    assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 0);
+    stop(node).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_continues_from_its_state_when_an_operator_sets_the_log_aside() {
     let (dir, partition) = (TempDir::new().unwrap(), PartitionId(0));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clusterkit_core::control::ControllerConfig;
 use clusterkit_core::hash::KeyHash;
-use clusterkit_core::id::{ClusterId, NodeId, PartitionId, ReplicaUid};
+use clusterkit_core::id::{ClusterId, NodeId, PartitionId, ReplicaUid, StoreId};
 use clusterkit_core::limits::{
     CLUSTER_NAME_BYTES_MAX, EXPECT_MAX, METADATA_ENTRIES_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_MAX,
     TEXT_BYTES_MAX, WEIGHT_MAX,
@@ -68,7 +68,7 @@ pub(crate) type OpenStorage =
     Box<dyn FnOnce(&Path, &EarlierRun) -> Result<BTreeMap<PartitionId, ReplicaUid>, BoxError> + Send>;
 
 /// Information about earlier runs of a node, passed to the function of [`Builder::open_storage`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EarlierRun {
     /// Replicas of which the program may have stored data.
@@ -76,6 +76,15 @@ pub struct EarlierRun {
     /// True if this node formed its cluster alone. Other nodes may have joined since. False if the node
     /// formed the cluster together with others, joined an existing one, or never was a member of a cluster.
     pub founded_alone: bool,
+    /// Random id of the data directory. Store it with the program's data, and refuse data with another id: that data is
+    /// from another node or cluster, whose replicas can have the same uids.
+    pub store: StoreId,
+}
+
+impl Default for EarlierRun {
+    fn default() -> Self {
+        Self { replicas: BTreeMap::new(), founded_alone: false, store: StoreId(0) }
+    }
 }
 
 impl fmt::Debug for Builder {

@@ -85,7 +85,9 @@ pub(crate) use self::limits::QUEUED_BYTES_MAX;
 pub(crate) use self::log_worker::{BackgroundTask, LogInput, LogWorker};
 pub(crate) use self::maintenance::Maintenance;
 pub use self::open::OpenError;
-pub(crate) use self::open::{LOG_NAME, NodeStorage, Options, STATE_NAME, StateOptions, set_aside};
+pub(crate) use self::open::{
+    LOG_NAME, NodeStorage, Options, STATE_NAME, StateOptions, check_present, set_aside,
+};
 pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};
 pub(crate) use self::shared::is_failed_read;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clusterkit_core::id::{PartitionId, ReplicaUid};
+use clusterkit_core::id::{PartitionId, ReplicaUid, StoreId};
 use clusterkit_core::replica::{RecoveredReplica, ReplicaKey, SessionConfig};
 use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::checked::{ReadFileError, WriteFileError, read_checked, write_checked};
@@ -38,8 +38,10 @@ pub(crate) const STATE_NAME: &str = "state";
 /// Options to open the storage of a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
-    /// A random number that becomes the identity of new storage. Existing storage keeps its identity.
-    pub(crate) identity: u128,
+    /// Id of the node's data directory. The storage of another directory is refused.
+    pub(crate) owner: StoreId,
+    /// A random number that distinguishes new storage from earlier storage of the same owner.
+    pub(crate) nonce: u32,
     /// Replicas that the node may have data of, according to the node's own notes.
     pub(crate) placed: BTreeMap<PartitionId, ReplicaUid>,
     /// Options of the log.
@@ -110,6 +112,15 @@ pub enum OpenError {
     /// The disk failed. Retry only in a new process.
     #[error("the storage cannot be accessed{}", self.advice())]
     Disk(#[from] DiskError),
+    /// The storage is missing on a node that formed its cluster alone, and so may have the only replicas. Nothing was changed.
+    #[error(
+        "the partitions in {dir} are gone; put them back, or mount their volume; to start without their data, create the directory {dir}.damaged-1",
+        dir = path.display()
+    )]
+    Gone {
+        /// Directory of the storage.
+        path: PathBuf,
+    },
     /// The identity file of the storage can't be read. Move the directory aside, and have the other nodes
     /// send everything again.
     #[error("the identity file of the storage cannot be read{}", self.advice())]
@@ -147,6 +158,15 @@ pub enum OpenError {
     /// The configuration of the replicas violates a rule. Nothing was changed.
     #[error("invalid `Options::replicas`: {0}")]
     Options(&'static str),
+    /// The storage was created in another data directory. Nothing was changed.
+    #[error(
+        "{} belongs to another node or cluster; put this node's own partitions there, or move them away to copy the data from other nodes",
+        path.display()
+    )]
+    OtherOwner {
+        /// Directory of the storage.
+        path: PathBuf,
+    },
     /// The system provides no random numbers. Nothing was changed.
     #[error("the system provides no random numbers: {0}; check that getrandom is allowed")]
     Randomness(getrandom::Error),
@@ -177,6 +197,9 @@ impl NodeStorage {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join(LOCK_NAME)).map_err(OpenError::Lock)?;
         let mut identity = Identity::read(&**disk, dir)?;
+        if identity.and_then(Identity::owner).is_some_and(|owner| owner != options.owner) {
+            return Err(OpenError::OtherOwner { path: dir.to_owned() });
+        }
         // A new log is created, and the states of the placed replicas are kept for rule D4.
         if let Some(known) = identity
             && !options.placed.is_empty()
@@ -190,7 +213,7 @@ impl NodeStorage {
         }
         let identity = match identity {
             Some(identity) => identity,
-            None => Identity { id: options.identity, is_created: false }.write(&**disk, dir)?,
+            None => Identity::new(options.owner, options.nonce).write(&**disk, dir)?,
         };
         let (mut log, recovery) =
             SharedLog::open(Arc::clone(disk), &dir.join(LOG_NAME), &options.log).map_err(OpenError::Log)?;
@@ -243,6 +266,14 @@ impl NodeStorage {
     }
 }
 
+/// Fails if there is no storage in `dir`, unless it was [set aside](set_aside).
+pub(crate) fn check_present(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    if disk.exists(&dir.join(IDENTITY_NAME))? || disk.exists(&dir.with_added_extension("damaged-1"))? {
+        return Ok(());
+    }
+    Err(OpenError::Gone { path: dir.to_owned() })
+}
+
 /// Moves a damaged directory aside, and returns its new path. Returns `None` if this was already done
 /// [`SET_ASIDE_MAX`] times.
 pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, DiskError> {
@@ -262,11 +293,20 @@ pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, 
 /// Identity of the storage, and whether the storage was created completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Identity {
+    /// 32 zero bits, the nonce and the owner. Earlier formats have 128 random bits.
     id: u128,
     is_created: bool,
 }
 
 impl Identity {
+    fn new(owner: StoreId, nonce: u32) -> Self {
+        Self { id: u128::from(nonce) << 64 | u128::from(owner.0), is_created: false }
+    }
+
+    fn owner(self) -> Option<StoreId> {
+        (self.id >> 96 == 0).then_some(StoreId(self.id as u64))
+    }
+
     fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = dir.join(IDENTITY_NAME);
         let Some(body) = read_checked(disk, &path).map_err(OpenError::Identity)? else { return Ok(None) };

@@ -80,7 +80,7 @@ pub(crate) async fn launch(
     if let Some(open) = open_storage {
         let replicas = earlier_replicas(&settings)?.into_iter().collect();
         let founded_alone = data_dir.identity().membership.as_ref().is_some_and(|it| it.founders.len() == 1);
-        let earlier = EarlierRun { replicas, founded_alone };
+        let earlier = EarlierRun { replicas, founded_alone, store: data_dir.identity().store };
         let (dir, lock) = (settings.data_dir.clone(), data_dir.lock());
         let open = move || {
             let opened = open(&dir, &earlier);

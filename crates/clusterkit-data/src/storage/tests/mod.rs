@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use clusterkit_core::id::{Epoch, Incarnation, PartitionId, ReplicaUid};
+use clusterkit_core::id::{Epoch, Incarnation, PartitionId, ReplicaUid, StoreId};
 use clusterkit_core::replica::{
     EpochIndex, FetchToken, LogChange, LogChangeId, LogTime, Operation, ReadId, Record, RecoveredReplica,
     ReplicaKey, SessionConfig, SessionId, SessionRequest, SnapshotHeader,
@@ -82,7 +82,8 @@ pub(super) fn request(offset: u64, sequence: u64, command: &'static str) -> Oper
 pub(super) fn options() -> Options {
     Options {
         shard_count: 1,
-        identity: 5,
+        owner: StoreId(0),
+        nonce: 5,
         placed: BTreeMap::new(),
         log: shared_log::Options { segment_bytes: 16 << 10, ..shared_log::Options::new(3) },
         disk_reserve_bytes: 6 << 20,
@@ -355,6 +356,14 @@ fn storage_with_a_missing_part_does_not_open() {
     disk.create_dir_all(Path::new(DIR)).unwrap();
     write_checked(&disk, &path, &identity).unwrap();
     assert_matches!(open(&disk), Err(OpenError::Missing { path }) if path.ends_with("log"));
+}
+
+#[test]
+fn storage_whose_identity_names_no_owner_opens() {
+    let disk = SimDisk::new();
+    disk.create_dir_all(Path::new(DIR)).unwrap();
+    write_checked(&disk, &Path::new(DIR).join("identity"), &codec::versioned(&(u128::MAX, false))).unwrap();
+    assert_matches!(open(&disk), Ok(_));
 }
 
 fn placed(uids: &[u64]) -> Options {
