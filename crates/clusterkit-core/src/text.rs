@@ -33,6 +33,12 @@ pub fn without_secrets(text: &str) -> String {
     let is_separator = |symbol: char| !symbol.is_ascii_alphanumeric() && !matches!(symbol, '_' | '-');
     let hide = |part: &str| {
         let word = part.trim_end_matches(is_separator);
+        // In a URL, a token can follow an escape such as `%20`.
+        let word = if word.starts_with(|symbol: char| symbol.is_ascii_digit()) {
+            word.get(2..).unwrap_or(word)
+        } else {
+            word
+        };
         let has_prefix = ["ck_", "ckj_", "ckf_"].iter().any(|prefix| word.starts_with(prefix));
         let is_token = has_prefix && word.len() >= TOKEN_BYTES_MIN;
         if is_token { part.replacen(word, "[hidden token]", 1) } else { part.to_string() }
@@ -67,6 +73,7 @@ mod tests {
         };
         check("/v1/tokens/ck_*?join=ckj_*", "/v1/tokens/[hidden token]?join=[hidden token]");
         check("cannot read ckf_*: «ck_*»", "cannot read [hidden token]: «[hidden token]»");
+        check("?a=Bearer%20ck_*&b=1", "?a=Bearer%20[hidden token]&b=1");
         check("stack_* or ck_short", "stack_* or ck_short");
         check(
             "read -----BEGIN EC PRIVATE KEY-----\n*\n-----END EC PRIVATE KEY-----: no file",

@@ -96,7 +96,7 @@ Examples:
 
 /// Refuses a token in place of its id, so that the token doesn't get into the logs of proxies.
 fn token_id(text: &str) -> Result<String, &'static str> {
-    if text.starts_with("ck") {
+    if text.contains("ck") {
         return Err(
             "this is a token, not its id; the id is the first 12 digits of `printf %s TOKEN | sha256sum`",
         );

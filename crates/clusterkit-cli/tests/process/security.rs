@@ -176,7 +176,9 @@ fn a_client_that_tries_a_token_and_hangs_up_is_in_the_audit_log() {
 fn a_token_in_a_url_is_hidden_in_the_audit_log() {
     let cluster = SecureCluster::start(1);
     let Credential::Token(token) = cluster.user("ann", "kv:*:read") else { panic!("a token") };
-    cluster.send(0, &cluster.founder(), &format!("DELETE /v1/tokens/{token}"), &[], b"");
+    for kind in ["users", "tokens"] {
+        cluster.send(0, &cluster.founder(), &format!("DELETE /v1/{kind}/{token}"), &[], b"");
+    }
     eventually("the request", || find_audit_line(&cluster, &["DELETE /v1/tokens/[hidden token] from"]));
     assert!(!cluster.nodes[0].stdout().contains(&token));
 }

@@ -15,6 +15,7 @@ use clusterkit_core::access::{
     Access, AccessChange, Authority, BUILT_IN_ROLES, Permission, Token, TokenHash, TokenPurpose, User, Verb,
 };
 use clusterkit_core::replica::LogTime;
+use clusterkit_core::text::without_secrets;
 use ring::hmac;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -338,6 +339,7 @@ fn access(api: &Api) -> Result<Arc<Access>, Problem> {
 /// Makes a change, and writes `summary` to the audit log.
 async fn change(api: &Api, by: &Principal, change: AccessChange, summary: &str) -> JsonResult<Changed> {
     access(api)?;
+    let summary = &*without_secrets(summary);
     // The change can take effect without the second line, if the client disconnects or the outcome is unknown.
     tracing::info!(target: AUDIT_LOG, principal = %by, change = summary, "proposing");
     let applied = api.ck.shared().change_access(change, by.token()).await?;
