@@ -32,6 +32,9 @@ pub struct Line {
     headers: BTreeMap<String, String>,
     priority: u8,
     tries: u32,
+    /// Ignored. Lines from the listing of a node have this field.
+    #[serde(default, rename = "lost_leases", skip_serializing)]
+    _lost_leases: u32,
     max_retries: u32,
     enqueued_at_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -50,6 +53,7 @@ impl From<QueueJob> for Line {
             headers: job.headers,
             priority: job.priority,
             tries: job.tries,
+            _lost_leases: job.lost_leases,
             max_retries: job.max_retries,
             enqueued_at_ms: job.enqueued_at_ms,
             group: job.group,
@@ -146,7 +150,7 @@ mod tests {
     fn line(payload: &str, state: &str) -> Line {
         let text = format!(
             r#"{{"id":"1-2-3-0","state":"{state}","at_ms":1500,"payload":{payload},"headers":{{"a":"b"}},
-                "priority":3,"tries":1,"max_retries":5,"enqueued_at_ms":7}}"#
+                "priority":3,"tries":1,"lost_leases":0,"max_retries":5,"enqueued_at_ms":7}}"#
         );
         serde_json::from_str(&text).expect("a job")
     }
