@@ -73,6 +73,7 @@ pub struct Options {
 impl Options {
     /// Creates options that store the partitions below `dir`. The directory is created when the node starts.
     /// A relative path is resolved against the node's data directory. Only one node can use a directory.
+    /// If `dir` is outside the data directory, empty both together: a new data directory refuses the old partitions.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -354,6 +355,9 @@ impl Data {
             opened = NodeStorage::open(disk, &dir, &options);
         }
         let opened = opened?;
+        if earlier.founded_alone {
+            storage::renumber_set_aside(&**disk, &dir)?;
+        }
         if !opened.unnamed.is_empty() {
             let uids = &opened.unnamed;
             tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node; check the disk");

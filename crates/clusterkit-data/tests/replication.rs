@@ -766,6 +766,8 @@ async fn the_only_node_waits_for_its_own_partitions() {
     within(node.kit.admin().accept_loss(&[partition])).await.unwrap();
     assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 0);
     stop(node).await;
+    std::fs::remove_dir_all(other.join("partitions")).unwrap();
+    assert!(refusal(&other).await.contains("are gone"), "the directory excuses only one loss");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -781,6 +783,11 @@ async fn the_only_node_continues_from_its_state_when_an_operator_sets_the_log_as
     within(node.data.write(partition, "b", &write_options())).await.unwrap();
     assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 2);
     stop(node).await;
+    std::fs::remove_dir_all(&log).unwrap();
+    assert!(
+        refusal(&dir.path().join("1")).await.contains("log is missing"),
+        "the old log excuses only one loss"
+    );
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@
 //!   retried (rule D3).
 //! - Changes that have no room on the disk wait, in order, and are not reported as durable or applied until
 //!   they are. The engine sees earlier from [`DiskGauge`] that space is short, and refuses commands that add
-//!   data.
+//!   data. The installation of a snapshot goes first, and replaces the waiting changes of its log.
 //! - Damage takes only the affected replicas out of service, with one [`StorageEvent::Damaged`] each. A damaged
 //!   state is deleted, so that its replica is still known as damaged after a restart. After damage to the log, the state
 //!   stays (rule D4).
@@ -86,7 +86,7 @@ pub(crate) use self::log_worker::{BackgroundTask, LogInput, LogWorker};
 pub(crate) use self::maintenance::Maintenance;
 pub use self::open::OpenError;
 pub(crate) use self::open::{
-    LOG_NAME, NodeStorage, Options, STATE_NAME, StateOptions, check_present, set_aside,
+    LOG_NAME, NodeStorage, Options, STATE_NAME, StateOptions, check_present, renumber_set_aside, set_aside,
 };
 pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};

@@ -29,8 +29,6 @@ use crate::machine::StateMachine;
 const LOCK_NAME: &str = "lock";
 const IDENTITY_NAME: &str = "identity";
 pub(crate) const LOG_NAME: &str = "log";
-/// Shows that a missing log was set aside on purpose, by the node or by an operator.
-const LOG_ASIDE_NAME: &str = "log.damaged-1";
 /// Without this file, the log would be created anew, and all states would count as orphaned.
 const LOG_FORMAT_NAME: &str = "log/format";
 pub(crate) const STATE_NAME: &str = "state";
@@ -160,7 +158,7 @@ pub enum OpenError {
     Options(&'static str),
     /// The storage was created in another data directory. Nothing was changed.
     #[error(
-        "{} belongs to another node or cluster; put this node's own partitions there, or move them away to copy the data from other nodes",
+        "{} belongs to another node or cluster; put this node's own partitions there, or add .damaged-1 to its name to copy the data from other nodes",
         path.display()
     )]
     OtherOwner {
@@ -197,14 +195,16 @@ impl NodeStorage {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join(LOCK_NAME)).map_err(OpenError::Lock)?;
         let mut identity = Identity::read(&**disk, dir)?;
-        if identity.and_then(Identity::owner).is_some_and(|owner| owner != options.owner) {
+        let owner =
+            identity.and_then(Identity::owner).filter(|_| matches!(options.state, StateOptions::Disk(_)));
+        if owner.is_some_and(|owner| owner != options.owner) {
             return Err(OpenError::OtherOwner { path: dir.to_owned() });
         }
         // A new log is created, and the states of the placed replicas are kept for rule D4.
         if let Some(known) = identity
             && !options.placed.is_empty()
             && !disk.exists(&dir.join(LOG_NAME))?
-            && disk.exists(&dir.join(LOG_ASIDE_NAME))?
+            && disk.exists(&aside(&dir.join(LOG_NAME), 1))?
         {
             identity = Some(Identity { is_created: false, ..known }.write(&**disk, dir)?);
         }
@@ -268,10 +268,22 @@ impl NodeStorage {
 
 /// Fails if there is no storage in `dir`, unless it was [set aside](set_aside).
 pub(crate) fn check_present(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
-    if disk.exists(&dir.join(IDENTITY_NAME))? || disk.exists(&dir.with_added_extension("damaged-1"))? {
-        return Ok(());
+    for path in [dir.join(IDENTITY_NAME), dir.join(LOG_NAME), aside(dir, 1)] {
+        if disk.exists(&path)? {
+            return Ok(());
+        }
     }
     Err(OpenError::Gone { path: dir.to_owned() })
+}
+
+/// Gives the directories that were set aside first another number, so that they don't excuse a later loss.
+pub(crate) fn renumber_set_aside(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    for original in [dir, &dir.join(LOG_NAME)] {
+        if disk.exists(&aside(original, 1))? {
+            move_aside(disk, &aside(original, 1), original)?;
+        }
+    }
+    Ok(())
 }
 
 /// Moves a damaged directory aside, and returns its new path. Returns `None` if this was already done
@@ -279,15 +291,24 @@ pub(crate) fn check_present(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError
 pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, DiskError> {
     // For a missing directory, an empty one records the decision.
     disk.create_dir_all(dir)?;
-    for number in 1..=SET_ASIDE_MAX {
-        let aside = dir.with_added_extension(format!("damaged-{number}"));
-        if !disk.exists(&aside)? {
-            disk.rename(dir, &aside)?;
-            disk.sync_dir(dir.parent().unwrap_or(dir))?;
-            return Ok(Some(aside));
+    move_aside(disk, dir, dir)
+}
+
+/// Renames `from` to the first free name for directories that were at `original`.
+fn move_aside(disk: &dyn Disk, from: &Path, original: &Path) -> Result<Option<PathBuf>, DiskError> {
+    for to in (1..=SET_ASIDE_MAX).map(|number| aside(original, number)) {
+        if !disk.exists(&to)? {
+            disk.rename(from, &to)?;
+            disk.sync_dir(original.parent().unwrap_or(original))?;
+            return Ok(Some(to));
         }
     }
     Ok(None)
+}
+
+/// Returns a name for a directory that is set aside. Number 1 shows that the directory is missing on purpose.
+fn aside(dir: &Path, number: usize) -> PathBuf {
+    dir.with_added_extension(format!("damaged-{number}"))
 }
 
 /// Identity of the storage, and whether the storage was created completely.
