@@ -26,6 +26,14 @@ pub(super) struct ExpectedSegment {
     pub(super) segment: Option<Segment>,
 }
 
+impl ExpectedSegment {
+    /// Returns true if the file is missing, or has fewer than `bytes`. A segment has its full size before it is used, and
+    /// always room for the next header. So no crash leaves a file that ends within an entry, or right after one.
+    pub(super) fn ends_before(&self, bytes: u64) -> bool {
+        self.segment.as_ref().is_none_or(|segment| segment.capacity < bytes)
+    }
+}
+
 /// Position of a reader in the entries of all segments. A clone reads on independently.
 #[derive(Clone, Debug)]
 pub(super) struct EntryReader<'a> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 
-use super::entry::EntryKind;
+use super::entry::{EntryKind, HEADER_BYTES};
 use super::entry_reader::{EntryReader, ExpectedSegment, LogEnd, ReadStep};
 use super::error::OpenError;
 use super::index::Index;
@@ -317,14 +317,16 @@ impl FoundLog {
                     replay.entry(&sources[found.at], &found);
                 }
                 ReadStep::End(LogEnd { at, position, number, missing, written }) => {
-                    break (at, position, number, missing || replay.mark > number, written);
+                    let is_missing = missing || sources[at].ends_before(position + HEADER_BYTES as u64);
+                    break (at, position, number, is_missing || replay.mark > number, written);
                 }
                 ReadStep::Gap(gap) => {
                     if remaining.is_none() {
                         replay.mark = replay.mark.max(remaining.insert(reader.look_ahead()?).mark);
                     }
                     if replay.mark <= gap.lost.start {
-                        let is_missing = sources[gap.at].segment.is_none();
+                        let bytes = gap.header.map_or(HEADER_BYTES as u64, |header| header.bytes());
+                        let is_missing = sources[gap.at].ends_before(gap.position + bytes);
                         break (gap.at, gap.position, gap.lost.start, is_missing, BTreeMap::new());
                     }
                     replay.hole(&sources[gap.at], &gap);

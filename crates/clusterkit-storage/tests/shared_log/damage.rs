@@ -253,6 +253,23 @@ fn active(disk: &SimDisk) -> PathBuf {
 }
 
 #[test]
+fn a_shortened_segment_is_no_torn_tail_even_without_the_mark() {
+    let (disk, streams) = closed();
+    let (segment, last) = place(&disk, streams[&4].records.last().unwrap());
+    assert_eq!(segment, active(&disk));
+    disk.remove(&Path::new(DIR).join("mark")).unwrap();
+    for length in [0, last, last + 1, last + HEADER, last + HEADER + 100] {
+        let disk = disk.fork();
+        disk.open(&segment, OpenMode::Write).unwrap().set_length(length).unwrap();
+        assert_matches!(
+            open(&disk).map(|(_, recovery)| recovery),
+            Err(OpenError::Damaged { .. }),
+            "{length}"
+        );
+    }
+}
+
+#[test]
 fn a_damaged_payload_affects_only_its_stream() {
     let (disk, streams) = closed();
     for (id, stream) in &streams {
