@@ -184,6 +184,29 @@ fn a_token_in_a_url_is_hidden_in_the_audit_log() {
 }
 
 #[test]
+fn a_token_in_place_of_a_name_is_hidden_in_the_audit_log() {
+    let cluster = SecureCluster::start(1);
+    let reader = cluster.user("ann", "kv:*:read");
+    let Credential::Token(token) = &reader else { panic!("a token") };
+    for credential in [&cluster.founder(), &reader] {
+        cluster.command(0, credential, &["queue", "pause", token]);
+        cluster.command(0, credential, &["queue", "pause", "mail", "--ns", token]);
+    }
+    let (removal, json) = (format!("POST /v1/nodes/{token}/remove"), "content-type: application/json");
+    cluster.send(0, &cluster.founder(), &removal, &[json], br#"{"force":true}"#);
+    for parts in [
+        ["allowed", "queue.configure [hidden token]"],
+        ["allowed", "queue.configure mail"],
+        ["denied", "queue.configure [hidden token]"],
+        ["denied", "queue:[hidden token]:admin"],
+        ["allowed", "remove [hidden token] by force"],
+    ] {
+        eventually(parts[1], || find_audit_line(&cluster, &parts));
+    }
+    assert!(!cluster.nodes[0].stdout().contains(token));
+}
+
+#[test]
 fn a_secret_in_place_of_a_file_name_or_an_id_is_not_printed() {
     let home = tempfile::tempdir().expect("a directory");
     let token = run(&["token", "create", "--founding"]).stdout.trim().to_owned();

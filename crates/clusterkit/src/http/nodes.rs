@@ -8,6 +8,7 @@ use axum::{Extension, Json};
 use clusterkit_api::cluster::{Changed, DrainPlan, Node, NodePage, Remove, StopCheck, StopReason};
 use clusterkit_core::control::{Applied, Command, Rejected, check_departure};
 use clusterkit_core::id::PartitionId;
+use clusterkit_core::text::without_secrets;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -139,7 +140,8 @@ async fn remove(
     Body(request): Body<Remove>,
 ) -> JsonResult<Changed> {
     if request.force {
-        tracing::info!(target: AUDIT_LOG, %principal, action = format!("remove {node} by force"), "allowed");
+        let action = without_secrets(&format!("remove {node} by force"));
+        tracing::info!(target: AUDIT_LOG, %principal, action, "allowed");
     }
     removed(api.ck.admin().remove(&node, request.force).await)
 }

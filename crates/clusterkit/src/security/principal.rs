@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clusterkit_core::access::{CLUSTER_SERVICE, Permission, TokenHash, Verb};
+use clusterkit_core::text::without_secrets;
 use ring::hmac;
 use tokio_util::sync::CancellationToken;
 
@@ -73,6 +74,7 @@ impl Principal {
             return Err(self.deny(format!("{service}:{namespace}:{verb}"), &action));
         }
         if verb == Verb::Admin {
+            let (action, namespace) = (without_secrets(&action.to_string()), without_secrets(namespace));
             tracing::info!(target: AUDIT_LOG, principal = %self, %action, namespace, "allowed");
         }
         Ok(())
@@ -144,6 +146,8 @@ pub(crate) fn log_denial(principal: &dyn fmt::Display, action: &dyn fmt::Display
         if SECOND.swap(second, Ordering::Relaxed) == second { 0 } else { COUNT.swap(0, Ordering::Relaxed) };
     if COUNT.fetch_add(1, Ordering::Relaxed) < DENIALS_PER_SECOND_MAX {
         let omitted = earlier.saturating_sub(DENIALS_PER_SECOND_MAX);
+        let [principal, action, reason] =
+            [principal, action, reason].map(|it| without_secrets(&it.to_string()));
         tracing::warn!(target: AUDIT_LOG, %principal, %action, %reason, omitted, "denied");
     }
 }
