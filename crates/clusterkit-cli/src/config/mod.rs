@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clusterkit::core::id::{InvalidNodeId, NodeId};
 use clusterkit::core::member;
 use clusterkit::{ControllerConfig, REQUEST_MEMORY_BYTES_MIN};
 use clusterkit_data::{COPY_RATE_MIN, SHARDS_MAX};
@@ -112,8 +113,11 @@ impl Config {
     }
 }
 
-/// Checks the addresses, the sizes and the number of shards.
+/// Checks the node id, the addresses, the sizes and the number of shards.
 fn check(settings: &Layer) -> Result<(), ConfigError> {
+    if let Some(name) = &settings.node_id {
+        NodeId::new(name).map_err(|reason| ConfigError::NodeId { name: name.clone(), reason })?;
+    }
     for (option, addrs) in [
         ("--advertise", settings.advertise.as_slice()),
         ("--advertise-http", settings.advertise_http.as_slice()),
@@ -208,6 +212,9 @@ pub(crate) enum ConfigError {
     /// The file is not valid YAML or TOML, or a value is invalid.
     #[error("{}:{line}: {message}, in {shown:?}; correct that line, or an unclosed quote or bracket or a `---` before it", file.display())]
     Malformed { file: PathBuf, line: u64, shown: String, message: String },
+    /// The id of the node is invalid.
+    #[error("invalid node id {name:?} in --node-id, CK_NODE_ID, NODE_ID or the --config file: {reason}")]
+    NodeId { name: String, reason: InvalidNodeId },
     /// The id of the node is missing.
     #[error("missing node id; set --node-id, CK_NODE_ID, or node_id in the --config file")]
     NoNodeId,

@@ -27,7 +27,8 @@ pub(crate) fn read_secret(
         true => io::read_to_string(io::stdin().lock().take(SECRET_BYTES_MAX)),
         false => io::read_to_string(fs::File::open(file)?.take(SECRET_BYTES_MAX)),
     };
-    let text = read().and_then(|text| match text.trim() {
+    // Some editors start a file with a byte order mark.
+    let text = read().and_then(|text| match text.trim_start_matches('\u{feff}').trim() {
         "" if file == Path::new("-") => Ok(None),
         "" => Err(io::Error::other("the file is empty")),
         text => Ok(Some(text.to_owned())),

@@ -28,6 +28,21 @@ fn the_defaults_listen_only_on_this_machine() {
 }
 
 #[test]
+fn an_invalid_node_id_names_the_places_that_can_set_it() {
+    assert_eq!(
+        error(options("")),
+        "invalid node id \"\" in --node-id, CK_NODE_ID, NODE_ID or the --config file: the node id is empty; use a name such as node-1"
+    );
+}
+
+#[test]
+fn a_byte_order_mark_is_no_part_of_a_secret() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, "\u{feff}secret\r\n").expect("written");
+    assert_eq!(read_secret(Some(file.path()), None).expect("read").as_deref(), Some("secret"));
+}
+
+#[test]
 fn the_segment_size_must_be_between_8_and_64_mib() {
     let is_accepted = |size: &str| {
         let options = Layer { segment_size: Some(size.parse().expect("a size")), ..options("a") };
