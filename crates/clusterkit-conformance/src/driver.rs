@@ -87,8 +87,16 @@ impl Language {
                 command
             }
         };
-        command.args(self.variant).stdin(Stdio::piped()).stdout(Stdio::piped());
+        // Node.js makes its output non-blocking, and doesn't undo that if it is killed. In a shared pipe, later writes of
+        // other processes would then fail.
+        command.args(self.variant).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
+        let mut errors = BufReader::new(process.stderr.take().unwrap()).split(b'\n');
+        tokio::spawn(async move {
+            while let Ok(Some(line)) = errors.next_segment().await {
+                eprintln!("{}", String::from_utf8_lossy(&line));
+            }
+        });
         let (input, output) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
         let waiting = Arc::new(Mutex::new(Some(HashMap::<u64, oneshot::Sender<Value>>::new())));
         let callers = waiting.clone();
@@ -147,4 +155,28 @@ impl Driver {
 /// Returns bytes as drivers write them: one character for each byte.
 pub(crate) fn latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_driver_does_not_share_the_standard_error_of_the_suite() {
+        let home = tempfile::tempdir().unwrap();
+        let script = r#"read -r command; echo '{"id": 1, "ok": "'"$(readlink /proc/$$/fd/2)"'"}'"#;
+        fs::write(home.path().join("conformance.sh"), script).unwrap();
+        let language = Language {
+            name: "shell",
+            program: Some("sh"),
+            variant: None,
+            directory: home.path().to_owned(),
+            build_dir: home.path().to_owned(),
+            server: PathBuf::new(),
+        };
+        let of_driver = language.driver().ok("stderr", json!({})).await;
+        assert_ne!(of_driver, json!(fs::read_link("/proc/self/fd/2").unwrap()));
+    }
 }
