@@ -283,7 +283,7 @@ class Containers(Case):
 
     def start_pods(self, numbers, *values):
         """Starts pods of the chart, waits until they are ready, and returns their container. Pods keep their volumes."""
-        objects = render("settings.partitions=8", "settings.shutdown_delay=0s", *values)
+        objects = render("settings.partitions=8", "settings.segment_size=8MiB", "settings.shutdown_delay=0s", *values)
         pod = objects["StatefulSet"]["spec"]["template"]["spec"]
         (container,) = pod["containers"]
         for number in numbers:

@@ -87,8 +87,7 @@ pub(super) fn read(lookup: impl Fn(&str) -> Option<String>) -> Result<(Layer, Ve
     Ok((layer, used))
 }
 
-/// Returns the names of all variables that a node reads. `dev` removes them from the environment of its child
-/// processes.
+/// Returns the names of all variables that a node reads.
 pub(crate) fn names() -> Vec<String> {
     let more = [CONFIG, DISPLAY_NAME, JOIN_TOKEN].map(str::to_owned);
     variables(&command()).flat_map(|(_, names)| names).chain(more).collect()

@@ -69,7 +69,7 @@ impl NodeProcess {
         command.args(arguments).arg("--parent-pipe");
         command.args(options.obeys_faults.then_some("--parent-faults")).stdin(Stdio::piped());
         command.stdout(log.try_clone()?).stderr(log);
-        for name in environment::names() {
+        for name in ignored_variables() {
             command.env_remove(name);
         }
         if let Some(token) = &options.founding {
@@ -125,10 +125,16 @@ fn arguments(plan: &NodePlan, options: &ClusterOptions) -> Vec<String> {
     arguments
 }
 
+/// Returns the variables that the nodes don't inherit: all settings but the size of log segments, which is harmless, and
+/// saves disk space in tests.
+fn ignored_variables() -> Vec<String> {
+    environment::names().into_iter().filter(|name| name != "CK_SEGMENT_SIZE").collect()
+}
+
 /// Returns the shell command that starts the node. It unsets the variables that are set in this process,
 /// since they are probably set in the shell, too, and the node must ignore them.
 fn by_hand(program: &Path, arguments: &[String]) -> String {
-    let names = environment::names();
+    let names = ignored_variables();
     let unset: Vec<_> =
         names.iter().filter(|name| std::env::var_os(name).is_some()).flat_map(|name| ["-u", name]).collect();
     let program = program.to_string_lossy();

@@ -180,6 +180,14 @@ fn nodes_end_when_their_parent_is_killed() {
 }
 
 #[test]
+fn nodes_inherit_the_size_of_segments() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (_dev, banner) = started(home.path(), &["--nodes", "1"]);
+    let segment = banner.data.join("node-1/partitions/log/0000000001.seg");
+    assert_eq!(segment.metadata().expect("the first segment").len(), 8 << 20);
+}
+
+#[test]
 fn a_cluster_with_kept_data_continues_after_a_restart() {
     let home = tempfile::tempdir().expect("a directory");
     let data = home.path().join("kept");

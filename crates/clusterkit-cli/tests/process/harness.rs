@@ -21,6 +21,8 @@ use tokio::net::TcpSocket;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 /// Option for tests in which no node fails, so that a pause of the machine causes no failover.
 pub(crate) const NO_FAILOVER: &str = "--dead-after=10s";
+/// Size of log segments. With the default, each new node writes 192 MiB of zeros.
+const SEGMENT_SIZE: &str = "8MiB";
 /// Interval for polling a condition.
 const PAUSE: Duration = Duration::from_millis(50);
 /// First port for the nodes. The range is below the ports that operating systems assign to outgoing
@@ -74,6 +76,9 @@ pub(crate) fn clusterkit(args: &[&str]) -> Command {
     }
     // Hides the contexts of the user.
     command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
+    if let ["bench" | "demo" | "dev", ..] = args {
+        command.env("CK_SEGMENT_SIZE", SEGMENT_SIZE);
+    }
     command.args(args).env("NO_COLOR", "1").stdin(Stdio::null());
     command
 }
@@ -273,8 +278,8 @@ impl NodePlan {
             &self.node,
             "--data-dir",
             &dir,
-            // By default, each new node writes 192 MiB of zeros.
-            "--segment-size=8MiB",
+            "--segment-size",
+            SEGMENT_SIZE,
         ];
         let has_delay = self.more.iter().any(|option| option == "--shutdown-delay");
         let delay: &[&str] = if has_delay { &[] } else { &["--shutdown-delay", "0s"] };
