@@ -112,6 +112,9 @@ const UNTIMED_UNIT_TESTS: [&str; 8] = [
     "versioned::tests::",
 ];
 
+/// Number of tests with real nodes that share a core. They spend over half of their time waiting for timers and disks.
+const TESTS_PER_CORE: usize = 2;
+
 /// The integration test that starts clusters of server processes.
 const PROCESS_TESTS: &str = "process";
 
@@ -253,7 +256,7 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     let (mut busy, mut waiting) = (process_tests(), process_tests());
     busy.args(WAITING_PROCESS_TESTS.into_iter().flat_map(|name| ["--skip", name]));
     waiting.args(WAITING_PROCESS_TESTS);
-    steps.push(Step::command("process tests", busy));
+    steps.push(Step::command("process tests", with_tests_per_core(busy)));
     steps.push(Step::new(
         "namespaces",
         "check that the process tests could use namespaces",
@@ -261,17 +264,12 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     ));
     let mut tests = single_build(root, &other_tests);
     tests.args(UNTIMED_UNIT_TESTS.into_iter().flat_map(|name| ["--skip", name]));
-    if std::env::var_os("RUST_TEST_THREADS").is_none() {
-        // Many of these tests wait for timers, so there is room for one more test than cores.
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        tests.env("RUST_TEST_THREADS", (cores + 1).to_string());
-    }
     // Doc tests use only one core. Some start nodes, which time out at a low priority.
     let (start_more, more) = Step::background(
         "more background",
         vec![("doc tests", single_build(root, &format!("{TEST} --doc"))), ("waiting process tests", waiting)],
     );
-    steps.extend([start_more, Step::command("tests", tests)]);
+    steps.extend([start_more, Step::command("tests", with_tests_per_core(tests))]);
     background.extend(more);
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
@@ -286,6 +284,15 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     steps.extend(background);
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     steps
+}
+
+/// Makes `tests` run [`TESTS_PER_CORE`] tests at a time on each core, unless the user has set a number.
+fn with_tests_per_core(mut tests: Command) -> Command {
+    if std::env::var_os("RUST_TEST_THREADS").is_none() {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        tests.env("RUST_TEST_THREADS", (TESTS_PER_CORE * cores).to_string());
+    }
+    tests
 }
 
 /// Rust's test harness can't skip a test while it runs, so tests that lack namespaces appear to pass.
