@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit::core::id::ReplicaUid;
 use clusterkit::hooks::{
     Activate, CatchUp, Context, HookError, HookResult, PartitionHandler, Prepare, Release, Seal,
 };
@@ -202,17 +203,22 @@ fn hook(stage: HookStage, partition: PartitionId) -> Hook {
     Hook { stage: stage.into(), partition: partition.0, ..Hook::default() }
 }
 
+/// Returns the id of a replica for the program. The uid alone repeats in a new cluster, whose epochs are lower than those of old data.
+fn replica_id(uid: ReplicaUid, context: &Context) -> String {
+    format!("{}-{uid}", context.ck().protocol().store_id())
+}
+
 impl PartitionHandler for Program {
     async fn prepare(&self, Prepare { partition, uid, context, .. }: Prepare) -> HookResult {
         let stores = self.end_stores(partition, &context).await?;
-        self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Prepare, partition) }, context)
-            .await?;
+        let replica_id = replica_id(uid, &context);
+        self.hook(Hook { replica_id, ..hook(HookStage::Prepare, partition) }, context).await?;
         stores.reopen();
         Ok(())
     }
 
     async fn catch_up(&self, CatchUp { partition, uid, epoch, leader, context, .. }: CatchUp) -> HookResult {
-        let (replica_id, leader) = (uid.to_string(), Some((&*leader).into()));
+        let (replica_id, leader) = (replica_id(uid, &context), Some((&*leader).into()));
         self.hook(Hook { replica_id, epoch: epoch.0, leader, ..hook(HookStage::CatchUp, partition) }, context)
             .await
     }
@@ -227,7 +233,8 @@ impl PartitionHandler for Program {
 
     async fn release(&self, Release { partition, uid, context, .. }: Release) -> HookResult {
         self.end_stores(partition, &context).await?;
-        self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Release, partition) }, context).await
+        let replica_id = replica_id(uid, &context);
+        self.hook(Hook { replica_id, ..hook(HookStage::Release, partition) }, context).await
     }
 }
 
@@ -295,12 +302,12 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_hook_that_discards_data_waits_for_an_abandoned_store() {
+    /// Forms a cluster of one node, and returns the arguments of its first `prepare`.
+    async fn first_prepare() -> (Prepare, impl Sized) {
         let (home, (sender, mut arguments)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
         let builder =
             clusterkit::ClusterKit::builder("a", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(home.path());
-        let _node = builder
+        let node = builder
             .insecure()
             .expect(1)
             .partitions(1)
@@ -308,13 +315,32 @@ mod tests {
             .launch()
             .await
             .unwrap();
+        (arguments.recv().await.unwrap(), (node, home))
+    }
+
+    #[tokio::test]
+    async fn a_new_cluster_does_not_repeat_the_ids_of_replicas() {
+        let mut ids = Vec::new();
+        for _ in 0..2 {
+            let ((arguments, _node), program) = (first_prepare().await, Program::default());
+            let mut calls = program.attach().unwrap();
+            assert!(program.prepare(arguments).now_or_never().is_none());
+            let Some(Kind::Hook(hook)) = calls.try_recv().unwrap().kind else { panic!("a hook") };
+            ids.push(hook.replica_id);
+        }
+        assert_ne!(ids[0], ids[1]);
+    }
+
+    #[tokio::test]
+    async fn a_hook_that_discards_data_waits_for_an_abandoned_store() {
+        let (arguments, _node) = first_prepare().await;
         let program = Program::default();
         let mut calls = program.attach().unwrap();
         program.stores.lock().insert(PartitionId(0), TaskTracker::new());
         assert!(program.call(Kind::Store(Store::default())).now_or_never().is_none());
         let id = calls.try_recv().unwrap().id;
 
-        let mut prepare = pin!(program.prepare(arguments.recv().await.unwrap()));
+        let mut prepare = pin!(program.prepare(arguments));
         assert!(prepare.as_mut().now_or_never().is_none());
         assert!(calls.is_empty() && program.admit_store(PartitionId(0)).is_none());
         program.handle_reply(CallReply { id, result: Some(Outcome::Done(Bytes::new())) });
