@@ -121,6 +121,9 @@ const PROCESS_TESTS: &str = "process";
 /// Modules of the process tests that mostly wait for timers, and can therefore run beside other tests.
 const WAITING_PROCESS_TESTS: [&str; 2] = ["inodes::", "transfer::"];
 
+/// Modules of the process tests that put load on their clusters, and time out if they have to share a core.
+const LOAD_TESTS: [&str; 3] = ["authz::", "bench::", "demo::"];
+
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =
     ["planted_mistakes_are_detected", "strategies_", "all_benchmarks_run_in_one_command"];
@@ -253,10 +256,12 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     // The tests wait for their programs and for the check of the format.
     steps.extend(background.drain(..2));
     let process_tests = || single_build(root, &short_tests("", [PROCESS_TESTS]));
-    let (mut busy, mut waiting) = (process_tests(), process_tests());
-    busy.args(WAITING_PROCESS_TESTS.into_iter().flat_map(|name| ["--skip", name]));
+    let (mut with_load, mut light, mut waiting) = (process_tests(), process_tests(), process_tests());
+    with_load.args(LOAD_TESTS);
+    light.args(LOAD_TESTS.into_iter().chain(WAITING_PROCESS_TESTS).flat_map(|name| ["--skip", name]));
     waiting.args(WAITING_PROCESS_TESTS);
-    steps.push(Step::command("process tests", with_tests_per_core(busy)));
+    steps.push(Step::command("process tests with load", with_load));
+    steps.push(Step::command("process tests", with_tests_per_core(light)));
     steps.push(Step::new(
         "namespaces",
         "check that the process tests could use namespaces",
