@@ -9,7 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clusterkit::security::JoinToken;
-use clusterkit_wire::grpc::kv::v1::Failure;
+use clusterkit_wire::grpc::kv::v1::kv_service_client::KvServiceClient;
+use clusterkit_wire::grpc::kv::v1::watch_request::Target;
+use clusterkit_wire::grpc::kv::v1::{Failure, WatchRequest};
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
 use clusterkit_wire::grpc::queue::v1::{EnqueueRequest, NewJob};
 
@@ -161,6 +163,25 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
         );
     }
     assert!(!log.contains("ck_") && !log.contains("ckf_"), "the log has no token");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grpc_watch_ends_as_unauthenticated_when_its_token_is_revoked() {
+    let cluster = SecureCluster::start(1);
+    let Credential::Token(token) = cluster.user("ann", "kv:*:read") else { panic!("a token") };
+    let mut request =
+        tonic::Request::new(WatchRequest { target: Some(Target::Prefix("k".into())), ..Default::default() });
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("a header"));
+    let mut client = KvServiceClient::new(crate::grpc::channel(&cluster.plans[0]).await);
+    let mut watch = client.watch(request).await.expect("a watch").into_inner();
+    watch.message().await.expect("the first position");
+    cluster.admin(&["user", "delete", "ann"]);
+    let status =
+        tokio::time::timeout(DEADLINE, watch.message()).await.expect("in time").expect_err("the end");
+    assert!(
+        status.code() == tonic::Code::Unauthenticated && status.message().contains("revoked"),
+        "{status}"
+    );
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub const CHANNEL_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of a health check, in bytes. It has only the name of a service.
 pub(super) const HEALTH_REQUEST_BYTES_MAX: usize = 1_024;
+/// Timeout for receiving the message of a health check. It is short, because the headers of waiting checks count against no budget.
+pub(super) const HEALTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of streams that a node serves at the same time, including health watches. Each stream
 /// holds the topology version that its client has; most of the data is shared between versions.
 pub const STREAMS_MAX: usize = 1_024;

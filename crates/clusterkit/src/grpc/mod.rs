@@ -20,6 +20,7 @@ use clusterkit_wire::grpc::FILE_DESCRIPTOR_SET;
 use clusterkit_wire::grpc::cluster::v1::cluster_service_server::ClusterServiceServer;
 use futures_util::FutureExt;
 use futures_util::stream::{BoxStream, StreamExt};
+use tokio::time::timeout;
 use tonic::{Response, Status};
 use tonic_health::pb::health_server::HealthServer;
 
@@ -33,7 +34,7 @@ pub use self::limits::{
 pub use self::program::Service;
 use self::service::ClusterApi;
 use crate::handle::ClusterKit;
-use crate::http::{FairShares, PortClosing, Requirement, auth, browser, code, read_body};
+use crate::http::{FairShares, PortClosing, Problem, Requirement, auth, browser, code, read_body};
 use crate::security::Verb;
 
 /// Returns the gRPC services of `node`, to be served over HTTP/2 or merged into another router.
@@ -94,9 +95,14 @@ async fn guard(
         // Strangers have no memory budget, so their requests must be small and must arrive soon.
         Ok(()) if request.uri().path() == "/grpc.health.v1.Health/Check" => {
             let (parts, body) = request.into_parts();
-            match read_body(&parts.headers, body, limits::HEALTH_REQUEST_BYTES_MAX).await {
-                Ok(body) => Ok(next.run(Request::from_parts(parts, body.into())).await),
-                Err(problem) => Err(problem),
+            let body = read_body(&parts.headers, body, limits::HEALTH_REQUEST_BYTES_MAX);
+            match timeout(limits::HEALTH_REQUEST_TIMEOUT, body).await {
+                Ok(Ok(body)) => Ok(next.run(Request::from_parts(parts, body.into())).await),
+                Ok(Err(problem)) => Err(problem),
+                Err(_) => Err(Problem::new(
+                    code::BODY_TOO_SLOW,
+                    "the message did not arrive in time; send it with the headers",
+                )),
             }
         }
         Ok(()) => auth::guard(node.shared(), requirement, request, |request| next.run(request)).await,

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
-use axum::http::header::{AUTHORIZATION, FORWARDED};
-use axum::http::{HeaderName, Method};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, FORWARDED};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use axum::response::Response;
 use bytes::Bytes;
 use clusterkit_core::access::TokenHash;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::limits::{NEW_TOKEN_WAIT, REVOCATION_GRACE, SIGNED_BODY_BYTES_MAX};
+use super::serve::Activity;
 use super::signature::{Signature, access_key};
 use super::{ClientId, Problem, code, memory, read_body};
 use crate::node::{CONTROLLER_TIMEOUT, Shared};
@@ -35,6 +36,7 @@ const PROXY_HEADERS: [HeaderName; 3] =
 
 /// Number of frames in the response of a gRPC call that is not a stream: the message and the trailers.
 const UNARY_FRAMES: u8 = 2;
+const GRPC_UNAUTHENTICATED: &str = "16";
 
 /// The credentials that a route or a gRPC service requires of the sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +67,7 @@ pub struct ClientConnection {
     pub(super) is_local: bool,
     pub(super) is_tls: bool,
     pub(super) node: Option<Authenticated>,
+    pub(super) activity: Option<Activity>,
 }
 
 impl ClientConnection {
@@ -80,7 +83,7 @@ impl ClientConnection {
         request.extensions().get().cloned().unwrap_or_else(|| {
             let peer = request.extensions().get().map(|ConnectInfo::<SocketAddr>(peer)| *peer);
             let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
-            Self { peer, is_local, is_tls: true, node: None }
+            Self { peer, is_local, is_tls: true, ..Self::default() }
         })
     }
 }
@@ -122,6 +125,9 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
     let (mut principal, mut revoked) = authenticated.inspect_err(|problem| {
         log_denial(&Principal::default(), &action, &problem.code().name());
     })?;
+    if let Some(activity) = &connection.activity {
+        activity.set_known();
+    }
     // A node that was cut off may have missed the revocation, and the change would outlast that moment.
     if requirement == Requirement::Cluster(Verb::Admin)
         && !action.method.is_safe()
@@ -154,8 +160,10 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
     if response.body().size_hint().exact().is_some() {
         return Ok(response);
     }
-    Ok(response
-        .map(|body| Body::new(RevocableBody { body, revoked, frames_left: UNARY_FRAMES, waiting: None })))
+    let is_grpc = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc");
+    Ok(response.map(|body| {
+        Body::new(RevocableBody { body, revoked, is_grpc, frames_left: UNARY_FRAMES, waiting: None })
+    }))
 }
 
 /// Returns the sender of a request, and a token that is cancelled when its credential is no longer valid.
@@ -328,10 +336,11 @@ async fn log_if_abandoned(
     has_passed
 }
 
-/// A stream that breaks off when the credential of its request is revoked.
+/// A stream that ends when the credential of its request is revoked: a gRPC stream with `UNAUTHENTICATED`, any other abruptly.
 struct RevocableBody {
     body: Body,
     revoked: CancellationToken,
+    is_grpc: bool,
     /// Number of frames that are sent in any case, if they are ready.
     frames_left: u8,
     waiting: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
@@ -345,15 +354,26 @@ impl hyper::body::Body for RevocableBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Self { body, revoked, frames_left, waiting } = &mut *self;
+        let Self { body, revoked, is_grpc, frames_left, waiting } = &mut *self;
         if (*frames_left > 0 || !revoked.is_cancelled())
-            && let Poll::Ready(frame) = Pin::new(body).poll_frame(context)
+            && let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(context)
         {
             *frames_left = frames_left.saturating_sub(1);
             return Poll::Ready(frame);
         }
         let waiting = waiting.get_or_insert_with(|| Box::pin(revoked.clone().cancelled_owned()));
-        waiting.as_mut().poll(context).map(|()| Some(Err(axum::Error::new("the credential expired, was revoked or lost a permission; repeat the request with a valid one"))))
+        ready!(waiting.as_mut().poll(context));
+        let reason =
+            "the credential expired, was revoked or lost a permission; repeat the request with a valid one";
+        if !*is_grpc {
+            return Poll::Ready(Some(Err(axum::Error::new(reason))));
+        }
+        // Nothing follows the trailers.
+        (*body, *frames_left) = (Body::empty(), u8::MAX);
+        let mut trailers = HeaderMap::new();
+        trailers.insert("grpc-status", HeaderValue::from_static(GRPC_UNAUTHENTICATED));
+        trailers.insert("grpc-message", HeaderValue::from_static(reason));
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -73,6 +73,10 @@ pub const NEW_TOKEN_WAIT: Duration = Duration::from_millis(500);
 pub const REVOCATION_GRACE: Duration = Duration::from_secs(2);
 /// How long a rotation of the CA waits until all nodes use the new one.
 pub const ROTATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time without packets after which the kernel probes a connection, and between further probes.
+pub(crate) const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// Number of unanswered probes after which a connection is closed.
+pub(crate) const TCP_KEEPALIVE_PROBES_MAX: u32 = 3;
 /// Timeout of the TLS handshake, counted from the client's first byte.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a key in a query, in bytes.

@@ -35,7 +35,7 @@ pub use self::faults::{DirectionFaults, FaultSwitch, LinkFaults};
 pub use self::memory::{MemHost, MemNet};
 #[cfg(test)]
 pub(crate) use self::resolver::insert_stale_host;
-pub(crate) use self::slots::{ConnectionSlots, Slot};
+pub(crate) use self::slots::{ConnectionSlots, Slot, Usage};
 pub use self::tcp::TcpNet;
 
 /// A boxed future, as returned by the object-safe traits of this crate.

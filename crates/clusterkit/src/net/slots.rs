@@ -13,6 +13,18 @@ use tokio_util::sync::CancellationToken;
 /// Minimum time between two warnings about the limits of a port.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The use of a connection, which decides whether a new connection may take its slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// No request is in progress.
+    Idle,
+    /// Requests are in progress, but the client has never shown a valid credential. Evicted only at the limit of the port.
+    Stranger,
+    /// Requests of a known client are in progress. Never evicted.
+    #[cfg(any(test, feature = "http"))]
+    Busy,
+}
+
 /// The connections of a port, by client. At a limit, a new connection takes the slot of an idle one.
 pub(crate) struct ConnectionSlots<K: Ord> {
     /// Name of the port in warnings.
@@ -33,7 +45,7 @@ struct ConnectionTable<K> {
 }
 
 struct TrackedConnection {
-    is_idle: Box<dyn Fn() -> bool + Send>,
+    usage: Box<dyn Fn() -> Usage + Send>,
     evicted: CancellationToken,
 }
 
@@ -52,16 +64,16 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
         Arc::new(Self { port, total_max, shed, table: Mutex::new(table) })
     }
 
-    /// Returns a slot for a new connection of `client`, which may have `own_max` connections. `is_idle` tells later
+    /// Returns a slot for a new connection of `client`, which may have `own_max` connections. `usage` tells later
     /// whether the connection may be evicted.
     ///
     /// A client at its own limit loses its oldest idle connection. At the limit of the port, the client with the most
-    /// connections does. Returns `None` if no such connection is idle.
+    /// connections does, or else the oldest connection that it uses as a stranger. Returns `None` if there is no such connection.
     pub(crate) fn admit(
         self: &Arc<Self>,
         client: K,
         own_max: usize,
-        is_idle: impl Fn() -> bool + Send + 'static,
+        usage: impl Fn() -> Usage + Send + 'static,
     ) -> Option<Slot<K>> {
         let mut table = self.table.lock();
         let is_at_own_limit = table.clients.get(&client).is_some_and(|own| own.len() >= own_max);
@@ -75,11 +87,11 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
                     "too many connections; idle ones are closed, or new ones refused if none is idle; check which clients keep many connections open; a load balancer at the public port may need a higher `connections_per_address`"
                 );
             }
-            let (loser, number) = table.oldest_idle(is_at_own_limit.then_some(&client))?;
+            let (loser, number) = table.evictable(is_at_own_limit.then_some(&client))?;
             table.remove(&loser, number)?.evicted.cancel();
         }
         let (number, evicted) = (table.next_number, CancellationToken::new());
-        let occupant = TrackedConnection { is_idle: Box::new(is_idle), evicted: evicted.clone() };
+        let occupant = TrackedConnection { usage: Box::new(usage), evicted: evicted.clone() };
         table.clients.entry(client.clone()).or_default().insert(number, occupant);
         table.total += 1;
         table.next_number += 1;
@@ -101,17 +113,20 @@ impl<K: Ord> ConnectionSlots<K> {
 }
 
 impl<K: Ord> ConnectionTable<K> {
-    /// Returns the oldest idle connection of `client`, or else of the largest client that has an idle connection.
-    fn oldest_idle(&self, client: Option<&K>) -> Option<(K, u64)>
+    /// Returns the connection that `client` loses, or else the largest client that has a connection to lose.
+    fn evictable(&self, client: Option<&K>) -> Option<(K, u64)>
     where
         K: Clone,
     {
         let candidates = self.clients.iter().filter(|(key, _)| client.is_none_or(|client| client == *key));
-        let idle = candidates.filter_map(|(key, connections)| {
-            let (number, _) = connections.iter().find(|(_, occupant)| (occupant.is_idle)())?;
+        let losers = candidates.filter_map(|(key, connections)| {
+            let oldest = |usage| connections.iter().find(|(_, occupant)| (occupant.usage)() == usage);
+            let (number, _) =
+                oldest(Usage::Idle).or_else(|| client.is_none().then(|| oldest(Usage::Stranger))?)?;
             Some((connections.len(), *number, key))
         });
-        let (_, number, key) = idle.max_by_key(|(count, number, _)| (*count, std::cmp::Reverse(*number)))?;
+        let (_, number, key) =
+            losers.max_by_key(|(count, number, _)| (*count, std::cmp::Reverse(*number)))?;
         Some((key.clone(), number))
     }
 
@@ -136,11 +151,17 @@ impl<K: Ord> Drop for Slot<K> {
 mod tests {
     use super::*;
 
-    /// Admits a connection for each letter, with 5 slots and 3 for each client. Capital letters are busy connections.
+    /// Admits a connection for each letter, with 5 slots and 3 for each client. Capital letters are busy connections,
+    /// of which those of `S` are a stranger's.
     /// Returns the letters again, with `x` for an evicted connection and `-` for a refused one.
     fn outcome(connections: &str) -> String {
         let slots = ConnectionSlots::new("test", 5, Arc::default());
-        let admit = |letter: char| slots.admit(letter.to_ascii_lowercase(), 3, move || letter.is_lowercase());
+        let usage = |letter| match letter {
+            'a'..='z' => Usage::Idle,
+            'S' => Usage::Stranger,
+            _ => Usage::Busy,
+        };
+        let admit = |letter: char| slots.admit(letter.to_ascii_lowercase(), 3, move || usage(letter));
         let admitted: Vec<_> = connections.chars().map(|letter| (letter, admit(letter))).collect();
         let show = |(letter, slot): &(char, Option<Slot<char>>)| match slot {
             Some(slot) if slot.evicted.is_cancelled() => 'x',
@@ -168,5 +189,13 @@ mod tests {
         assert_eq!(outcome("bbAAAc"), "xbAAAc");
         assert_eq!(outcome("abcdef"), "xbcdef");
         assert_eq!(outcome("BBAAAc"), "BBAAA-");
+    }
+
+    #[test]
+    fn only_a_full_port_evicts_a_busy_stranger() {
+        assert_eq!(outcome("SSSs"), "SSS-");
+        assert_eq!(outcome("SSAAAc"), "xSAAAc");
+        assert_eq!(outcome("bbSSSc"), "bbxSSc");
+        assert_eq!(outcome("bbSSsc"), "bbSSxc");
     }
 }

@@ -21,7 +21,7 @@ use super::limits::{ACCEPT_RETRY, BATCH_MAX, BODY_BYTES_MAX, DISTRUST_GRACE, HEL
 use super::link::ConnectionError;
 use super::stream::{FrameReader, FrameWriter, own_frame};
 use super::{Peer, ServiceError, ServiceResult, Shared};
-use crate::net::{Connection, Listener, Slot};
+use crate::net::{Connection, Listener, Slot, Usage};
 
 /// Accepts connections until the transport stops.
 pub(super) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
@@ -42,7 +42,7 @@ fn admit(shared: &Arc<Shared>, connection: Connection) {
     let host = connection.peer_host().to_owned();
     let own_max = shared.options.limits.handshakes_per_host_max;
     // A node sends its hello at once, so every connection that still waits for one is idle.
-    if let Some(slot) = shared.handshakes.admit(host, own_max, || true) {
+    if let Some(slot) = shared.handshakes.admit(host, own_max, || Usage::Idle) {
         shared.spawn(serve(shared.clone(), connection, slot));
     }
 }

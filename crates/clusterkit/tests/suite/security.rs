@@ -431,12 +431,12 @@ async fn a_rotation_that_loses_the_controller_reports_that_the_new_ca_is_in_use(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grpc_health_check_does_not_wait_forever_for_its_body() {
+async fn a_grpc_health_check_waits_only_briefly_for_its_body() {
     let cluster = Secure::found().await;
     let body = Body::from_stream(futures_util::stream::pending::<std::io::Result<Vec<u8>>>());
     let request = Request::post("/grpc.health.v1.Health/Check").header("content-type", "application/grpc");
     let response = clusterkit::grpc::routes(cluster.0.node(1)).oneshot(request.body(body).unwrap());
-    let response = timeout(PATIENCE, response).await.unwrap().unwrap();
+    let response = timeout(Duration::from_secs(2), response).await.unwrap().unwrap();
     assert!(response.headers()["grpc-message"].to_str().unwrap().contains("arrive"), "{response:?}");
 }
 

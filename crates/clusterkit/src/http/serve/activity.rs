@@ -11,13 +11,14 @@ use crate::http::limits::{
     CLOSE_TIMEOUT, FIRST_REQUEST_CHECK_INTERVAL, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT,
     SEND_TIMEOUT, SILENCE_CHECK_INTERVAL,
 };
+use crate::net::Usage;
 
 /// Activity of one connection. Clones share it.
 ///
 /// Changes several times per request. The task that closes silent connections polls it: waking the task at
 /// each change would cost more than everything else here.
 #[derive(Debug, Clone)]
-pub(super) struct Activity(Arc<Mutex<ConnectionState>>);
+pub(in crate::http) struct Activity(Arc<Mutex<ConnectionState>>);
 
 /// State of a connection.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ struct ConnectionState {
     /// True if the next bytes start a request. On HTTP/2, bytes after the first request can belong to the
     /// connection itself.
     awaits_headers: bool,
+    /// True if a request has had a valid credential, or needs none.
+    is_known: bool,
 }
 
 impl Activity {
@@ -40,7 +43,13 @@ impl Activity {
             next_number: 0,
             deadline,
             awaits_headers: true,
+            is_known: false,
         })))
+    }
+
+    /// Records that the client is no stranger, which protects its requests from evictions.
+    pub(in crate::http) fn set_known(&self) {
+        self.0.lock().is_known = true;
     }
 
     /// Records that bytes have arrived.
@@ -62,9 +71,13 @@ impl Activity {
         RunningRequest { activity: self.clone(), number }
     }
 
-    /// Returns true if no request is in progress.
-    pub(super) fn is_idle(&self) -> bool {
-        self.0.lock().requests.is_empty()
+    pub(super) fn usage(&self) -> Usage {
+        let state = self.0.lock();
+        match (state.requests.is_empty(), state.is_known) {
+            (true, _) => Usage::Idle,
+            (false, false) => Usage::Stranger,
+            (false, true) => Usage::Busy,
+        }
     }
 
     /// Returns the number of requests so far; `None` while one is in progress.

@@ -25,11 +25,11 @@ impl Connections {
     }
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
-    /// evicted. Returns `None` if all connections that count towards the limit are busy.
+    /// evicted, and at the limit of the port also that of a stranger. Returns `None` if no connection can be evicted.
     pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<ClientId>> {
         let address = ClientId::from(address);
         let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { self.per_address_max };
-        self.slots.admit(address, own_max, move || activity.is_idle())
+        self.slots.admit(address, own_max, move || activity.usage())
     }
 }
 
@@ -44,6 +44,7 @@ mod tests {
     fn fill(connections: &Connections, from: &str, count: usize) -> Vec<impl Sized + use<>> {
         let open = |_| {
             let activity = Activity::new();
+            activity.set_known();
             let request = activity.begin(Version::HTTP_11);
             Some((connections.admit(from.parse().expect("valid address"), activity)?, request))
         };

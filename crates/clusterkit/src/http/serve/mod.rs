@@ -23,6 +23,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -31,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 
-use self::activity::Activity;
+pub(super) use self::activity::Activity;
 use self::admission::Connections;
 pub use self::reconnect::BatchErrors;
 use self::reconnect::Reconnect;
@@ -41,11 +42,12 @@ use super::auth::ClientConnection;
 use super::edge::outer_edge;
 use super::limits::{
     ACCEPT_BATCH_MAX, ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, LISTEN_BACKLOG, RESET_STREAMS_MAX,
-    SHUTDOWN_GRACE, STREAMS_PER_CONNECTION_MAX, TLS_HANDSHAKE_TIMEOUT,
+    SHUTDOWN_GRACE, STREAMS_PER_CONNECTION_MAX, TCP_KEEPALIVE_INTERVAL, TCP_KEEPALIVE_PROBES_MAX,
+    TLS_HANDSHAKE_TIMEOUT,
 };
 use super::request::PortClosing;
 use crate::handle::ClusterKit;
-use crate::net::{BoxFuture, Slot, is_same_machine};
+use crate::net::{BoxFuture, Slot, Usage, is_same_machine};
 use crate::security::TLS_FIRST_BYTE;
 
 /// Serves `router` on `listener` until `stop` is cancelled.
@@ -53,7 +55,8 @@ use crate::security::TLS_FIRST_BYTE;
 /// The port accepts HTTP/1.1 and HTTP/2, with and without TLS, including gRPC if the router has gRPC services. Every
 /// response to a valid request has the headers `ck-topology` and `x-request-id`. Error responses without a body get a problem
 /// document (RFC 9457). [`limits`](super::limits) lists the limits of the port. The backlog of the listener is set to
-/// 1,024 connections.
+/// 1,024 connections. At the limit of connections, a secure node may close a connection with running requests, unless one of its requests
+/// has passed the node's check of credentials. Routes that you merge into the router yourself don't have that check.
 ///
 /// A node that has lost its controller for 3 s asks a client for a new connection when it responds with 503, 504 or an event
 /// stream. A load balancer can then choose another node. Running requests continue. See [`BatchErrors`] for errors within a success.
@@ -125,6 +128,9 @@ struct Port {
 impl Port {
     fn take(&self, stream: TcpStream, peer: SocketAddr, connections: &Connections) {
         let activity = Activity::new();
+        if self.ck.shared().tls.is_none() {
+            activity.set_known();
+        }
         let Some(slot) = connections.admit(peer.ip(), activity.clone()) else {
             tracing::debug!(target: "clusterkit::http", %peer, "connection closed: too many connections");
             return;
@@ -132,6 +138,7 @@ impl Port {
         // Disables Nagle's algorithm, so that small responses are sent immediately. An error only costs
         // latency.
         drop(stream.set_nodelay(true));
+        enable_keepalive(&stream).ok();
         // Every request clones the token, which takes a lock. So each connection gets its own.
         let port = Self { stop: self.stop.child_token(), ..self.clone() };
         self.tracker.spawn(port.serve(stream, peer, activity, slot));
@@ -161,9 +168,16 @@ impl Port {
         &self,
         stream: TcpStream,
         peer: SocketAddr,
+        activity: Activity,
     ) -> std::io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<>, ClientConnection)> {
         let is_local = is_same_machine(stream.local_addr()?.ip(), peer.ip());
-        let client = ClientConnection { peer: Some(peer), is_local, is_tls: false, node: None };
+        let client = ClientConnection {
+            peer: Some(peer),
+            is_local,
+            is_tls: false,
+            node: None,
+            activity: Some(activity),
+        };
         let mut first = [0];
         match &self.ck.shared().tls {
             Some(tls) if stream.peek(&mut first).await? == 1 && first == [TLS_FIRST_BYTE] => {
@@ -186,7 +200,7 @@ impl Port {
         let mut closed = pin!(self.closed(&activity));
         let (stream, client) = tokio::select! {
             biased;
-            accepted = self.accept(stream, peer) => match accepted {
+            accepted = self.accept(stream, peer, activity.clone()) => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => return note(Err(error.into()), peer),
             },
@@ -213,7 +227,7 @@ impl Port {
             tokio::select! {
                 () = activity.silence() => Some(CLOSE_TIMEOUT),
                 // A request may have begun since the eviction.
-                () = slot.evicted.cancelled() => (!activity.is_idle()).then_some(SHUTDOWN_GRACE),
+                () = slot.evicted.cancelled() => (activity.usage() == Usage::Busy).then_some(SHUTDOWN_GRACE),
                 () = closed => Some(SHUTDOWN_GRACE),
                 () = distrusted.cancelled() => Some(CLOSE_TIMEOUT),
                 () = self.abort.cancelled() => None,
@@ -260,6 +274,14 @@ impl Port {
             Ok(response.map(|body| ResponseBody::new(body, running, memory)))
         }
     }
+}
+
+/// Makes the kernel probe a quiet connection. A gRPC stream without messages would otherwise outlive a client that has vanished.
+fn enable_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, TCP_KEEPALIVE_PROBES_MAX)
 }
 
 fn note(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>, peer: SocketAddr) {

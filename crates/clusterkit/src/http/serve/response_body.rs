@@ -137,9 +137,9 @@ mod tests {
         let (activity, mut body) = respond("value");
         let queued = body.frame().await;
         drop(body);
-        assert!(!activity.is_idle());
+        assert_eq!(activity.finished_count(), None);
         drop(queued);
-        assert!(activity.is_idle());
+        assert_eq!(activity.finished_count(), Some(1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 mod client;
 mod closing;
+mod connections;
 mod endpoints;
 mod hooks;
 mod lint;
