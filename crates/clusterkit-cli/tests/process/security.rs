@@ -184,6 +184,20 @@ async fn a_grpc_watch_ends_as_unauthenticated_when_its_token_is_revoked() {
     );
 }
 
+/// A copy of a partition is repeated after a broken stream, but not after `UNAUTHENTICATED`.
+#[test]
+fn a_grpc_stream_of_a_node_breaks_off_when_its_ca_is_retired() {
+    let cluster = SecureCluster::start(1);
+    let request = "POST /clusterkit.cluster.v1.ClusterService/WatchTopology";
+    let mut watch =
+        cluster.send(0, &cluster.node_certificate(), request, &["content-type: application/grpc"], &[0; 5]);
+    assert!(watch.head.contains("chunked"), "{}", watch.head);
+    cluster.admin(&["ca", "rotate"]);
+    let mut chunks = Vec::new();
+    drop(watch.body.read_to_end(&mut chunks));
+    assert!(!chunks.is_empty() && !chunks.ends_with(b"\r\n0\r\n\r\n"), "the stream has ended in order");
+}
+
 #[test]
 fn a_client_that_tries_a_token_and_hangs_up_is_in_the_audit_log() {
     let cluster = SecureCluster::start(1);

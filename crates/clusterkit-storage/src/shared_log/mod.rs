@@ -29,7 +29,7 @@
 //! [`SharedLog::sync_with_mark`] makes it durable, or the operating system does within seconds. So damage to
 //! a synced entry is mistaken for a torn tail only if the entry belongs to the last sync before a power failure
 //! within those seconds, or if nothing after the entry is left. Both need a power failure and a disk that
-//! broke its promise at the same time. A file that ends within the entries is always reported as damaged, because
+//! broke its promise at the same time. A file that ends within an entry, or right after one, is damaged, because
 //! segments have their full size before they are used.
 //!
 //! A torn tail is overwritten with zeros, and the log skips the numbers of its entries. So if a disk that

@@ -145,6 +145,7 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         (Requirement::Node, _) => principal.authorize(CLUSTER_SERVICE, "", Verb::Admin, action)?,
         (Requirement::Cluster(verb), _) => principal.authorize(CLUSTER_SERVICE, "", verb, action)?,
     }
+    let has_token = principal.token().is_some();
     request.extensions_mut().insert(principal);
     let Some(revoked) = revoked else { return finish(handler(request).await) };
     let response = tokio::select! {
@@ -160,9 +161,11 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
     if response.body().size_hint().exact().is_some() {
         return Ok(response);
     }
-    let is_grpc = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc");
+    // A node whose CA was retired has to connect again, and would take `UNAUTHENTICATED` for final.
+    let ends_with_status =
+        has_token && response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc");
     Ok(response.map(|body| {
-        Body::new(RevocableBody { body, revoked, is_grpc, frames_left: UNARY_FRAMES, waiting: None })
+        Body::new(RevocableBody { body, revoked, ends_with_status, frames_left: UNARY_FRAMES, waiting: None })
     }))
 }
 
@@ -336,11 +339,12 @@ async fn log_if_abandoned(
     has_passed
 }
 
-/// A stream that ends when the credential of its request is revoked: a gRPC stream with `UNAUTHENTICATED`, any other abruptly.
+/// A stream that ends when the credential of its request is revoked.
 struct RevocableBody {
     body: Body,
     revoked: CancellationToken,
-    is_grpc: bool,
+    /// Whether the stream ends with the gRPC status `UNAUTHENTICATED` instead of breaking off.
+    ends_with_status: bool,
     /// Number of frames that are sent in any case, if they are ready.
     frames_left: u8,
     waiting: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
@@ -354,7 +358,7 @@ impl hyper::body::Body for RevocableBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Self { body, revoked, is_grpc, frames_left, waiting } = &mut *self;
+        let Self { body, revoked, ends_with_status, frames_left, waiting } = &mut *self;
         if (*frames_left > 0 || !revoked.is_cancelled())
             && let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(context)
         {
@@ -365,7 +369,7 @@ impl hyper::body::Body for RevocableBody {
         ready!(waiting.as_mut().poll(context));
         let reason =
             "the credential expired, was revoked or lost a permission; repeat the request with a valid one";
-        if !*is_grpc {
+        if !*ends_with_status {
             return Poll::Ready(Some(Err(axum::Error::new(reason))));
         }
         // Nothing follows the trailers.

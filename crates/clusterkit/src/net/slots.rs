@@ -18,14 +18,14 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) enum Usage {
     /// No request is in progress.
     Idle,
-    /// Requests are in progress, but the client has never shown a valid credential. Evicted only at the limit of the port.
+    /// Requests are in progress, but the client has never shown a valid credential. Evicted if the client has no idle connection.
     Stranger,
     /// Requests of a known client are in progress. Never evicted.
     #[cfg(any(test, feature = "http"))]
     Busy,
 }
 
-/// The connections of a port, by client. At a limit, a new connection takes the slot of an idle one.
+/// The connections of a port, by client. At a limit, a new connection takes the slot of an idle one, or of a stranger.
 pub(crate) struct ConnectionSlots<K: Ord> {
     /// Name of the port in warnings.
     port: &'static str,
@@ -67,8 +67,8 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
     /// Returns a slot for a new connection of `client`, which may have `own_max` connections. `usage` tells later
     /// whether the connection may be evicted.
     ///
-    /// A client at its own limit loses its oldest idle connection. At the limit of the port, the client with the most
-    /// connections does, or else the oldest connection that it uses as a stranger. Returns `None` if there is no such connection.
+    /// A client at its own limit loses its oldest idle connection, or else its oldest connection of a stranger. At the limit of
+    /// the port, the client with the most connections does. Returns `None` if there is no such connection.
     pub(crate) fn admit(
         self: &Arc<Self>,
         client: K,
@@ -84,7 +84,7 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
                 let limit = if is_at_own_limit { own_max } else { self.total_max };
                 tracing::warn!(
                     target: "clusterkit::net", port = self.port, newest_client = %client, limit,
-                    "too many connections; idle ones are closed, or new ones refused if none is idle; check which clients keep many connections open; a load balancer at the public port may need a higher `connections_per_address`"
+                    "too many connections; idle ones and those without a credential are closed, or else new ones refused; check which clients keep many connections open; a load balancer at the public port may need a higher `connections_per_address`"
                 );
             }
             let (loser, number) = table.evictable(is_at_own_limit.then_some(&client))?;
@@ -121,8 +121,7 @@ impl<K: Ord> ConnectionTable<K> {
         let candidates = self.clients.iter().filter(|(key, _)| client.is_none_or(|client| client == *key));
         let losers = candidates.filter_map(|(key, connections)| {
             let oldest = |usage| connections.iter().find(|(_, occupant)| (occupant.usage)() == usage);
-            let (number, _) =
-                oldest(Usage::Idle).or_else(|| client.is_none().then(|| oldest(Usage::Stranger))?)?;
+            let (number, _) = oldest(Usage::Idle).or_else(|| oldest(Usage::Stranger))?;
             Some((connections.len(), *number, key))
         });
         let (_, number, key) =
@@ -192,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_full_port_evicts_a_busy_stranger() {
-        assert_eq!(outcome("SSSs"), "SSS-");
+    fn a_busy_stranger_is_evicted_if_its_client_has_no_idle_connection() {
+        assert_eq!(outcome("SSSs"), "xSSs");
         assert_eq!(outcome("SSAAAc"), "xSAAAc");
         assert_eq!(outcome("bbSSSc"), "bbxSSc");
         assert_eq!(outcome("bbSSsc"), "bbSSxc");

@@ -25,7 +25,7 @@ impl Connections {
     }
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
-    /// evicted, and at the limit of the port also that of a stranger. Returns `None` if no connection can be evicted.
+    /// evicted, or else that of a stranger. Returns `None` if no connection can be evicted.
     pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<ClientId>> {
         let address = ClientId::from(address);
         let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { self.per_address_max };
