@@ -542,7 +542,8 @@ async fn a_watch_continues_while_leaders_and_replicas_move() {
 async fn a_watch_reports_events_that_no_node_has_any_more_and_continues() {
     let dir = TempDir::new().unwrap();
     let mut nodes = cluster(dir.path(), 3).await;
-    nodes.push(start(dir.path(), 4, &[nodes[0].kit.protocol().node_addr()]).await);
+    let seeds = [nodes[0].kit.protocol().node_addr()];
+    nodes.push(start_with(dir.path(), 4, &seeds, |builder| builder.holds_data(false)).await);
     let partition = PartitionId(1);
     let mut offsets = Vec::new();
     for _ in 0..4 {
@@ -558,6 +559,9 @@ async fn a_watch_reports_events_that_no_node_has_any_more_and_continues() {
             offsets[2],
             "other nodes have the events that this node missed"
         );
+    }
+    // The first event is gone only now: a replica that has yet to apply the third command still provides it.
+    for node in &nodes {
         let mut watch = node.data.watch(partition, offsets[0]);
         let lost = within(watch.next()).await.unwrap().unwrap_err();
         assert_eq!(
