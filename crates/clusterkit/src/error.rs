@@ -471,6 +471,16 @@ pub enum DataDirError {
         /// The node that was started.
         wanted: NodeId,
     },
+    /// The snapshot of the control plane is from another cluster. The node can only start again if its own snapshot is restored.
+    #[error("{} belongs to cluster {found}, not {wanted}; put this node's own file back, or {START_EMPTY}", file.display())]
+    OtherSnapshot {
+        /// Path of the snapshot.
+        file: PathBuf,
+        /// The cluster that the snapshot belongs to.
+        found: ClusterId,
+        /// The cluster that the data directory belongs to.
+        wanted: ClusterId,
+    },
     /// The control-plane log belongs to another data directory. Move each log back to its own directory.
     #[error("the control-plane log in {} belongs to another data directory, {found} and not {wanted}; put it back there, or {START_EMPTY}", dir.display())]
     OtherStore {

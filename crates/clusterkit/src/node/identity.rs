@@ -151,7 +151,12 @@ impl DataDir {
                 self.save()?;
                 Ok(files)
             }
-            _ => RaftFiles::open(disk, &dir, store, false),
+            Some(membership) => {
+                let files = RaftFiles::open(disk, &dir, store, false)?;
+                files.check_cluster(membership.cluster)?;
+                Ok(files)
+            }
+            None => RaftFiles::open(disk, &dir, store, false),
         }
     }
 

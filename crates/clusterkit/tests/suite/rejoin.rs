@@ -456,3 +456,31 @@ async fn a_node_does_not_start_after_an_interrupted_recovery() {
     ready(&cluster, 1).await;
     assert_eq!(cluster_id(cluster.node(1)), new);
 }
+
+/// A recovery would adopt the topology and the CA of the other cluster, and disown the replicas of the node.
+#[tokio::test(start_paused = true)]
+async fn the_snapshot_of_another_cluster_is_not_taken_for_an_interrupted_recovery() {
+    let (mut cluster, dir) = (Cluster::new(), Path::new("/data"));
+    for number in [1, 2] {
+        cluster.launch([number], alone).await;
+        ready(&cluster, number).await;
+        cluster.kill(number).await;
+    }
+    let (own, other) = (cluster.disk(1).clone(), cluster.disk(2).clone());
+    // A recovery writes a snapshot.
+    let found = Recovery::open_on(Arc::new(other.clone()), dir).unwrap().start_new_cluster().unwrap();
+    let snapshot = dir.join("raft/snapshot");
+    write_checked(&own, &snapshot, &read_checked(&other, &snapshot).unwrap().unwrap()).unwrap();
+    let expect = format!("/data/raft/snapshot belongs to cluster {found}, not ");
+
+    let refusal = Recovery::open_on(Arc::new(own.clone()), dir).unwrap_err().to_string();
+    assert!(refusal.starts_with(&expect), "{refusal}");
+    cluster.launch([1], alone).await;
+    let refusal = cluster.ready(1).await.unwrap_err().to_string();
+    assert!(refusal.starts_with(&expect), "{refusal}");
+
+    cluster.kill(1).await;
+    own.remove(&snapshot).unwrap();
+    cluster.launch([1], alone).await;
+    ready(&cluster, 1).await;
+}

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_core::control::ControlState;
-use clusterkit_core::id::StoreId;
+use clusterkit_core::id::{ClusterId, StoreId};
 use clusterkit_core::topology::Node;
 use clusterkit_storage::checked::{ReadFileError, read_checked, write_checked};
 use clusterkit_storage::disk::{Disk, DiskError, DiskLock};
@@ -53,6 +53,8 @@ pub(crate) struct RaftFiles {
     state: ControlState,
     /// Last entry of the log or of the snapshot.
     last: Option<LogId>,
+    /// Store ids of the members of the group in the snapshot.
+    snapshot_members: Vec<u64>,
 }
 
 /// Content of the files when they were opened.
@@ -110,7 +112,7 @@ impl RaftFiles {
         purged.map_err(|source| change_error(dir, source))?;
         let entries = entries(&log, dir)?;
         let replayed = replay(snapshot.as_deref(), entries.values().map(|stored| &stored.entry));
-        let Replayed { state, snapshot_last, last } =
+        let Replayed { state, snapshot_last, last, snapshot_members } =
             replayed.map_err(|error| error.in_file(&dir.join(SNAPSHOT_FILE)))?;
         if snapshot_last < note.purged {
             return Err(DataDirError::FileOutdated { file: dir.join(SNAPSHOT_FILE), dir: dir.to_owned() });
@@ -121,7 +123,18 @@ impl RaftFiles {
             return Err(DataDirError::FileOutdated { file: dir.join(LOG_DIR), dir: dir.to_owned() });
         }
         let recovered = Recovered { note, snapshot, entries };
-        Ok(Self { disk, dir: dir.to_owned(), log, recovered, state, last })
+        Ok(Self { disk, dir: dir.to_owned(), log, recovered, state, last, snapshot_members })
+    }
+
+    /// Fails if the snapshot is from another cluster than `wanted`. Accepts the snapshot of an interrupted recovery,
+    /// whose only member is this data directory.
+    pub(crate) fn check_cluster(&self, wanted: ClusterId) -> DirResult<()> {
+        match &self.state.topology.cluster {
+            Some(found) if found.id != wanted && self.snapshot_members != [self.recovered.note.store.0] => {
+                Err(DataDirError::OtherSnapshot { file: self.snapshot_path(), found: found.id, wanted })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns true if there are files in `dir`.

@@ -181,6 +181,8 @@ pub(super) struct Replayed {
     pub(super) snapshot_last: Option<LogId>,
     /// Last entry of the log or of the snapshot.
     pub(super) last: Option<LogId>,
+    /// Store ids of the members of the group in the snapshot.
+    pub(super) snapshot_members: Vec<u64>,
 }
 
 /// Applies all `entries` that follow `snapshot`, committed or not.
@@ -196,7 +198,8 @@ pub(super) fn replay<'a>(
         }
         last = Some(entry.log_id);
     }
-    Ok(Replayed { state, snapshot_last: record.last_applied, last })
+    let snapshot_members = record.membership.nodes().map(|(store, _)| *store).collect();
+    Ok(Replayed { state, snapshot_last: record.last_applied, last, snapshot_members })
 }
 
 /// Returns the encoded snapshot of `state` at `last`, for a group whose only member is `store`.
