@@ -393,7 +393,8 @@ impl Builder {
 
     /// Sets the number of connections that each port of `http::serve` accepts from one IP address, other than loopback.
     /// Default: 512; at least 1, and at most seven eighths of the port's limit. Raise it if a load balancer connects on behalf of
-    /// many clients: while all its connections are busy, the node refuses the next one, whichever client it is for.
+    /// many clients: while all its connections are busy, the node refuses the next one, whichever client it is for. A secure node
+    /// instead closes a connection that has never had a valid credential, even during a request.
     #[cfg(feature = "http")]
     pub fn connections_per_address(mut self, count: usize) -> Self {
         self.settings.connections_per_address = count.max(1);

@@ -16,16 +16,17 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The use of a connection, which decides whether a new connection may take its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Usage {
-    /// No request is in progress.
+    /// The first request has not begun yet.
+    New,
+    /// All requests have ended.
     Idle,
-    /// Requests are in progress, but the client has never shown a valid credential. Evicted if the client has no idle connection.
+    /// Requests are in progress, but the client has never shown a valid credential.
     Stranger,
     /// Requests of a known client are in progress. Never evicted.
-    #[cfg(any(test, feature = "http"))]
     Busy,
 }
 
-/// The connections of a port, by client. At a limit, a new connection takes the slot of an idle one, or of a stranger.
+/// The connections of a port, by client. At a limit, a new connection takes the slot of one that isn't [busy](Usage::Busy).
 pub(crate) struct ConnectionSlots<K: Ord> {
     /// Name of the port in warnings.
     port: &'static str,
@@ -67,8 +68,8 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
     /// Returns a slot for a new connection of `client`, which may have `own_max` connections. `usage` tells later
     /// whether the connection may be evicted.
     ///
-    /// A client at its own limit loses its oldest idle connection, or else its oldest connection of a stranger. At the limit of
-    /// the port, the client with the most connections does. Returns `None` if there is no such connection.
+    /// A client at its own limit loses its oldest connection that isn't busy; instead of a stranger's, it loses an idle one if it has one.
+    /// At the limit of the port, the client with the most connections does. Returns `None` if there is no such connection.
     pub(crate) fn admit(
         self: &Arc<Self>,
         client: K,
@@ -120,9 +121,13 @@ impl<K: Ord> ConnectionTable<K> {
     {
         let candidates = self.clients.iter().filter(|(key, _)| client.is_none_or(|client| client == *key));
         let losers = candidates.filter_map(|(key, connections)| {
-            let oldest = |usage| connections.iter().find(|(_, occupant)| (occupant.usage)() == usage);
-            let (number, _) = oldest(Usage::Idle).or_else(|| oldest(Usage::Stranger))?;
-            Some((connections.len(), *number, key))
+            let mut usages = connections.iter().map(|(number, occupant)| (*number, (occupant.usage)()));
+            let mut loser = usages.find(|(_, usage)| *usage != Usage::Busy)?;
+            // Only an idle connection saves a stranger. New ones would evict each other during their handshakes.
+            if loser.1 == Usage::Stranger {
+                loser = usages.find(|(_, usage)| *usage == Usage::Idle).unwrap_or(loser);
+            }
+            Some((connections.len(), loser.0, key))
         });
         let (_, number, key) =
             losers.max_by_key(|(count, number, _)| (*count, std::cmp::Reverse(*number)))?;
@@ -151,16 +156,18 @@ mod tests {
     use super::*;
 
     /// Admits a connection for each letter, with 5 slots and 3 for each client. Capital letters are busy connections,
-    /// of which those of `S` are a stranger's.
+    /// of which those of `S` are a stranger's. `n` is a new connection of the same client as `S`.
     /// Returns the letters again, with `x` for an evicted connection and `-` for a refused one.
     fn outcome(connections: &str) -> String {
         let slots = ConnectionSlots::new("test", 5, Arc::default());
         let usage = |letter| match letter {
+            'n' => Usage::New,
             'a'..='z' => Usage::Idle,
             'S' => Usage::Stranger,
             _ => Usage::Busy,
         };
-        let admit = |letter: char| slots.admit(letter.to_ascii_lowercase(), 3, move || usage(letter));
+        let client = |letter: char| if letter == 'n' { 's' } else { letter.to_ascii_lowercase() };
+        let admit = |letter| slots.admit(client(letter), 3, move || usage(letter));
         let admitted: Vec<_> = connections.chars().map(|letter| (letter, admit(letter))).collect();
         let show = |(letter, slot): &(char, Option<Slot<char>>)| match slot {
             Some(slot) if slot.evicted.is_cancelled() => 'x',
@@ -196,5 +203,12 @@ mod tests {
         assert_eq!(outcome("SSAAAc"), "xSAAAc");
         assert_eq!(outcome("bbSSSc"), "bbxSSc");
         assert_eq!(outcome("bbSSsc"), "bbSSxc");
+    }
+
+    #[test]
+    fn a_new_connection_outlasts_older_strangers() {
+        assert_eq!(outcome("SSSnn"), "xxSnn");
+        assert_eq!(outcome("nSSn"), "xSSn");
+        assert_eq!(outcome("Snsn"), "Snxn");
     }
 }

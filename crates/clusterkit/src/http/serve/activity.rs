@@ -74,6 +74,7 @@ impl Activity {
     pub(super) fn usage(&self) -> Usage {
         let state = self.0.lock();
         match (state.requests.is_empty(), state.is_known) {
+            (true, _) if state.next_number == 0 => Usage::New,
             (true, _) => Usage::Idle,
             (false, false) => Usage::Stranger,
             (false, true) => Usage::Busy,
@@ -162,6 +163,15 @@ mod tests {
         fn round_to_seconds(self) -> Duration {
             Duration::from_secs_f64(self.as_secs_f64().round())
         }
+    }
+
+    #[test]
+    fn a_connection_is_new_until_its_first_request() {
+        let activity = Activity::new();
+        activity.read();
+        assert_eq!(activity.usage(), Usage::New);
+        drop(activity.begin(Version::HTTP_11));
+        assert_eq!(activity.usage(), Usage::Idle);
     }
 
     #[tokio::test(start_paused = true)]
