@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit::messages::{Message, MessageHandler};
-use clusterkit::{BoxError, Builder, ClusterKit, NodeId, Partition, PartitionId, StartError};
+use clusterkit::{
+    BoxError, Builder, ClusterKit, ControllerConfig, NodeId, Partition, PartitionId, StartError,
+};
 use clusterkit_data::{
     Ack, COPY_RATE_MIN, Data, LogEntry, Options, QueryError, QueryRequest, ReadConsistency, ReadOptions,
     SessionRequest, StateMachine, Transaction, View, WriteError, WriteOptions,
@@ -74,6 +76,13 @@ fn data_options() -> Options {
     Options::new("partitions").segment_bytes(8 << 20)
 }
 
+/// Returns timeouts with which a pause of the machine causes no failover.
+fn patient_controller() -> ControllerConfig {
+    let mut config = ControllerConfig::default();
+    config.detector.dead_after = Duration::from_secs(5);
+    config
+}
+
 struct Node {
     kit: ClusterKit,
     data: Data,
@@ -83,7 +92,12 @@ async fn start(dir: &Path, number: u32, seeds: &[String]) -> Node {
     start_with(dir, number, seeds, |builder| builder).await
 }
 
-async fn start_with(dir: &Path, number: u32, seeds: &[String], adjust: fn(Builder) -> Builder) -> Node {
+async fn start_with(
+    dir: &Path,
+    number: u32,
+    seeds: &[String],
+    adjust: impl FnOnce(Builder) -> Builder,
+) -> Node {
     let home = dir.join(number.to_string());
     // Lets copies of small states take as long as those of large states.
     let data = Data::new(data_options().copy_rate(COPY_RATE_MIN), Lists);
@@ -91,6 +105,7 @@ async fn start_with(dir: &Path, number: u32, seeds: &[String], adjust: fn(Builde
         .listen("127.0.0.1:0")
         .data_dir(&home)
         .partitions(PARTITIONS)
+        .controller(patient_controller())
         .seeds(seeds);
     let kit = data.attach(adjust(builder)).launch().await.unwrap();
     data.run(&kit);
@@ -256,17 +271,7 @@ async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
 
 /// Starts a node again, with its data directory and its address.
 async fn restart(dir: &Path, number: u32, addrs: &[String]) -> Node {
-    let home = dir.join(number.to_string());
-    let data = Data::new(data_options(), Lists);
-    let builder = ClusterKit::builder(&format!("node-{number}"), &format!("127.0.0.1:{number}"))
-        .listen(&addrs[number as usize - 1])
-        .data_dir(&home)
-        .partitions(PARTITIONS)
-        .seeds(addrs);
-    let kit = data.attach(builder).launch().await.unwrap();
-    data.run(&kit);
-    within(kit.ready()).await.unwrap();
-    Node { kit, data }
+    start_with(dir, number, addrs, |builder| builder.listen(&addrs[number as usize - 1])).await
 }
 
 /// The empty replicas must not be taken for complete members of the in-sync set.

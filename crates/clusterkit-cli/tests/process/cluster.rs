@@ -68,8 +68,9 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
             .then_some(())
     });
     let table = plans[0].ask(&["status"]).stdout;
-    // Between the two kills, node-1 and node-3 may have declared node-2 dead.
-    assert!(table.contains("node-2  was ") && table.contains("node-3  was alive"), "{table}");
+    // Between the two kills, node-1 and node-3 may have declared node-2 dead. A pause can make node-3 suspect.
+    assert!(table.contains("node-2  was "), "{table}");
+    assert!(table.contains("node-3  was alive") || table.contains("node-3  was suspect"), "{table}");
     assert!(table.contains(" (last known)\n"), "{table}");
     for command in [&["partition", "explain", "1"][..], &["data-loss", "list"], &["node", "show", "node-3"]] {
         let warning = plans[0].ask(command).stderr;

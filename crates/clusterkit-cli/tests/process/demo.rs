@@ -92,7 +92,7 @@ fn the_shell_fails_if_it_ends_with_writes_that_were_never_checked() {
 #[test]
 fn a_node_that_is_added_to_a_single_node_joins_its_cluster() {
     let demo = run_shell("1", "add\n");
-    assert!(demo.code == Some(0) && demo.stdout.contains("healthy: 2 nodes"), "{demo:?}");
+    assert!(demo.code == Some(0) && demo.stdout.contains("node-2 leads partitions"), "{demo:?}");
 }
 
 #[test]

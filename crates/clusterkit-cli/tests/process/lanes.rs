@@ -198,7 +198,7 @@ fn exported_jobs_are_imported_only_once() {
 #[test]
 fn a_moved_queue_is_led_by_the_chosen_node() {
     let home = tempfile::tempdir().expect("a directory");
-    let plans = plans(&home, 3, &["--partitions", "6", "--replication-factor", "2"]);
+    let plans = plans(&home, 3, &["--partitions", "6", "--replication-factor", "2", NO_FAILOVER]);
     let _nodes: Vec<_> = plans.iter().map(NodePlan::start).collect();
     for plan in &plans {
         plan.wait_until("healthy");
@@ -210,9 +210,13 @@ fn a_moved_queue_is_led_by_the_chosen_node() {
     for plan in &plans {
         let moved = plan.ask(&["queue", "move", "mail", "--to", &plan.id]);
         assert_eq!((moved.code, moved.stderr.as_str()), (Some(0), ""), "{moved:?}");
-        eventually("the node to lead it", || {
+        // The next move is refused until this one has ended, with the moves that make up for it.
+        eventually("the node to lead it, and all moves to end", || {
             let shown = fine(addr, "GET", &format!("/v1/partitions/{partition}"), &Value::Null);
-            (shown["leader"] == plan.id.as_str() && shown["health"] == "ok").then_some(())
+            let all = fine(addr, "GET", "/v1/partitions", &Value::Null);
+            let is_stable = |one: &Value| one["movement"].is_null() && one["transfer"].is_null();
+            let is_quiet = all["items"].as_array().expect("partitions").iter().all(is_stable);
+            (shown["leader"] == plan.id.as_str() && shown["health"] == "ok" && is_quiet).then_some(())
         });
     }
     assert_eq!(fine(addr, "POST", "/v1/queues/mail/lease", &Value::Null)["jobs"][0]["payload"], 7);

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::harness::{
     NO_FAILOVER, NodePlan, Running, eventually, formed, plans, run, signal, without_reader,
 };
+use crate::http::ask;
 
 const SHAPE: [&str; 4] = ["--partitions", "8", "--log-format", "text"];
 
@@ -204,6 +205,11 @@ fn a_starting_node_reports_what_it_waits_for() {
     let plans = plans(&home, 3, &SHAPE);
     let mut nodes = formed(&plans);
     assert_eq!(plans[0].ask(&["kv", "put", "key", "value"]).code, Some(0));
+    // A follower learns of the commit after the client.
+    eventually("the write in the replica of node-1", || {
+        let read = ask(&plans[0].http, "GET", "/v1/kv/key?read=any", &["ck-route: direct"], "");
+        (read.body == "value").then_some(())
+    });
     nodes[0].terminate();
     nodes.iter_mut().for_each(Running::kill);
     let _alone = plans[0].start();

@@ -73,7 +73,7 @@ impl World {
     async fn launched(setup: impl FnOnce(Builder) -> Builder) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let builder = ClusterKit::builder(NODE, PUBLIC_ADDR).listen("127.0.0.1:0").data_dir(dir.path());
-        let node = within(setup(builder).launch()).await.unwrap();
+        let node = within(setup(builder.controller(crate::patient_controller())).launch()).await.unwrap();
         let channel = serve(&node).await;
         Self { node, client: ClusterServiceClient::new(channel.clone()), channel, _dir: dir }
     }
@@ -398,7 +398,8 @@ async fn node_without_a_majority_is_not_healthy_to_balancers() {
     let mut world = World::formed().await;
     let dir = tempfile::tempdir().unwrap();
     let other = ClusterKit::builder("node-2", "10.0.0.2:8080").listen("127.0.0.1:0").data_dir(dir.path());
-    let other = within(other.seeds([world.node.protocol().node_addr()]).start()).await.unwrap();
+    let other = other.controller(crate::patient_controller()).seeds([world.node.protocol().node_addr()]);
+    let other = within(other.start()).await.unwrap();
     within(async { while world.status().await.control_plane.unwrap().voters.len() < 2 {} }).await;
 
     let service = SERVICE.to_owned();

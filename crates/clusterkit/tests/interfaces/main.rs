@@ -3,3 +3,11 @@
 mod grpc;
 mod http;
 mod migration;
+
+/// Returns timeouts with which a pause of the machine makes no node suspect.
+fn patient_controller() -> clusterkit::ControllerConfig {
+    let mut config = clusterkit::ControllerConfig::default();
+    config.detector.suspect_after = std::time::Duration::from_secs(4);
+    config.detector.dead_after = std::time::Duration::from_secs(5);
+    config
+}

@@ -9,17 +9,20 @@ use tokio::sync::watch;
 
 use super::client::{get, get_json};
 use super::lint::lint;
-use super::node::{TestNode, is_whole, launch_with, single, wait_for};
+use super::node::{TestNode, eventually, is_whole, launch_with, single, wait_for};
 
 /// Handler that copies a part of the data, and the rest when the test tells it to.
 #[derive(Debug, Clone)]
 struct Slow {
+    reports_progress: bool,
     may_finish: watch::Receiver<bool>,
 }
 
 impl PartitionHandler for Slow {
     async fn catch_up(&self, stage: CatchUp) -> HookResult {
-        stage.context.progress(10, Some(40));
+        if self.reports_progress {
+            stage.context.progress(10, Some(40));
+        }
         let mut may_finish = self.may_finish.clone();
         // An error means that the test is over.
         drop(may_finish.wait_for(|may_finish| *may_finish).await);
@@ -28,13 +31,14 @@ impl PartitionHandler for Slow {
 }
 
 /// Starts a node that holds all partitions, and a second one that copies them until the test tells it to
-/// finish.
-async fn copying() -> (TestNode, TestNode, watch::Sender<bool>) {
+/// finish. A report of progress can end the overrun of a hook for a moment.
+async fn copying(reports_progress: bool) -> (TestNode, TestNode, watch::Sender<bool>) {
     let (tell, may_finish) = watch::channel(false);
     let first = single().await;
     let hooks = HookConfig { catch_up_deadline: Duration::from_millis(50), ..HookConfig::default() };
-    let configure =
-        |builder: clusterkit::Builder| builder.handler(Arc::new(Slow { may_finish })).hook_config(hooks);
+    let configure = |builder: clusterkit::Builder| {
+        builder.handler(Arc::new(Slow { reports_progress, may_finish })).hook_config(hooks)
+    };
     let second = launch_with("node-2", &[first.ck.protocol().node_addr()], configure).await;
     second.ck.ready().await.expect("node is ready");
     for node in [&first, &second] {
@@ -51,7 +55,7 @@ fn kinds(events: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn overdue_hooks_are_reported_by_all_status_routes() {
-    let (first, second, tell) = copying().await;
+    let (first, second, tell) = copying(false).await;
     let hook = json!({"node": "node-2", "stage": "catch_up"});
     let status = get_json(first.addr, "/v1/status").await;
     assert_eq!((&status["moves"], &status["overruns"][7]["partition"]), (&json!(8), &json!(7)));
@@ -78,6 +82,21 @@ async fn overdue_hooks_are_reported_by_all_status_routes() {
     assert_eq!(check["safe"], false);
     let events = get_json(first.addr, "/v1/events?follow=false").await;
     assert!(kinds(&events).contains(&"hook_overran"), "{events}");
+    let here = get_json(second.addr, "/v1/partitions/3").await;
+    let blocked = "the move waits until node-2 has caught up with the other copies (past the deadline)";
+    let there = get_json(first.addr, "/v1/partitions/3").await;
+    for partition in [&here, &there] {
+        assert_eq!(partition["blocked_by"], blocked);
+        assert_eq!(partition["overrun"], hook);
+    }
+    let expect = json!([{
+        "node": "node-2", "public_addr": second.addr.to_string(), "stage": "catch_up", "late": true, "attempt": null,
+    }]);
+    assert_eq!(there["stages"], expect);
+    let reasons = there["reasons"].as_array().expect("reasons");
+    assert!(reasons.contains(&json!("catch_up on node-2 is past its deadline")), "{there}");
+    let series = lint(&get(second.addr, "/metrics").await.text);
+    assert_eq!(series.get("clusterkit_hook_overruns_total{stage=\"catch_up\"}").copied(), Some(8.0));
 
     tell.send(true).expect("handler waits");
     for node in [&first, &second] {
@@ -93,7 +112,12 @@ async fn overdue_hooks_are_reported_by_all_status_routes() {
 
 #[tokio::test]
 async fn only_the_node_that_runs_a_hook_reports_its_progress() {
-    let (first, second, tell) = copying().await;
+    let (first, second, tell) = copying(true).await;
+    eventually("all hooks are late after their progress", || {
+        let hooks = second.ck.protocol().hooks_in_progress();
+        hooks.iter().filter(|hook| hook.progress.is_some() && hook.overdue_since.is_some()).count() == 8
+    })
+    .await;
     let here = get_json(second.addr, "/v1/partitions/3").await;
     let stage = &here["stages"][0];
     assert_eq!(
@@ -112,22 +136,11 @@ async fn only_the_node_that_runs_a_hook_reports_its_progress() {
         assert_eq!(attempt[field], value, "{field} of {attempt}");
     }
     assert!(attempt["since"].as_str() < attempt["late_since"].as_str(), "{attempt}");
-    let blocked = "the move waits until node-2 has caught up with the other copies (past the deadline)";
     let there = get_json(first.addr, "/v1/partitions/3").await;
-    for partition in [&here, &there] {
-        assert_eq!(partition["blocked_by"], blocked);
-        assert_eq!(partition["overrun"], json!({"node": "node-2", "stage": "catch_up"}));
-    }
-    let expect = json!([{
-        "node": "node-2", "public_addr": second.addr.to_string(), "stage": "catch_up", "late": true, "attempt": null,
-    }]);
-    assert_eq!(there["stages"], expect);
-    let reasons = there["reasons"].as_array().expect("reasons");
-    assert!(reasons.contains(&json!("catch_up on node-2 is past its deadline")), "{there}");
+    assert_eq!(there["stages"][0].get("attempt"), Some(&Value::Null), "{there}");
 
     let series = lint(&get(second.addr, "/metrics").await.text);
     let check = |name: &str, expect: f64| assert_eq!(series.get(name).copied(), Some(expect), "{name}");
-    check("clusterkit_hook_overruns_total{stage=\"catch_up\"}", 8.0);
     check("clusterkit_hooks_running{stage=\"catch_up\"}", 8.0);
     check("clusterkit_hooks_overdue{stage=\"catch_up\"}", 8.0);
     check("clusterkit_hook_copied_bytes", 80.0);

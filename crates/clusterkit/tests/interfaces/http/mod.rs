@@ -1061,7 +1061,16 @@ mod several {
         let route = get_json(addr, "/v1/route?key=a").await;
         assert_eq!(route["replicas"].as_array().map(Vec::len), Some(3));
         assert_eq!(route["replicas"][0], route["leader"]);
-        let leader = get_json(addr, "/consensus/leader").await["leader_id"].clone();
-        assert_eq!(get_json(nodes[2].addr, "/v1/cluster/info").await["leader"], leader);
+        // An election can happen at any time.
+        let agreement = async {
+            loop {
+                let leader = get(addr, "/consensus/leader").await;
+                let info = get_json(nodes[2].addr, "/v1/cluster/info").await;
+                if leader.status == 200 && leader.json()["leader_id"] == info["leader"] {
+                    break;
+                }
+            }
+        };
+        timeout(PATIENCE, agreement).await.expect("both routes name the same controller");
     }
 }

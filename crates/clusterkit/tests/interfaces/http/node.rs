@@ -49,7 +49,8 @@ pub(crate) async fn launch_with(
     let addr = listener.local_addr().expect("an address");
     let builder = ClusterKit::builder(name, &addr.to_string());
     let builder = builder.listen("127.0.0.1:0").data_dir(dir.path()).partitions(8).seeds(seeds.to_vec());
-    let ck = configure(builder.metadata("rack", "r1")).launch().await.expect("a node");
+    let builder = builder.metadata("rack", "r1").controller(crate::patient_controller());
+    let ck = configure(builder).launch().await.expect("a node");
     let close = CancellationToken::new();
     let (served, router) = (ck.clone(), http::router(&ck));
     let stop = close.clone();
