@@ -196,7 +196,7 @@ pub(crate) enum Failure {
     #[error("the server of the public port has failed; see the log and restart the node")]
     PublicPortEnded,
     /// The program of a sidecar has closed its stream, or no longer responds.
-    #[error("the program has ended or hangs, so this node has no data; restart the program and its sidecar")]
+    #[error("the program has ended, or has stopped responding to pings; restart the program and its sidecar")]
     ProgramEnded,
     /// The runtime, a signal handler or a process cannot be started.
     #[error(

@@ -1716,7 +1716,7 @@ pub mod call {
         /// For seal: the epoch that ends. For activate: the new epoch. For catch-up: the leader's epoch. Otherwise 0.
         #[prost(uint64, tag = "3")]
         pub epoch: u64,
-        /// Id of the replica, for prepare, catch-up and release. Existing data with another id is unusable.
+        /// Id of the replica, for prepare, catch-up and release. Don't use data with another id, but keep it: its id can return.
         #[prost(string, tag = "4")]
         pub replica_id: ::prost::alloc::string::String,
         /// For catch-up: the node to copy from.
