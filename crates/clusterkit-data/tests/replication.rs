@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "steps of a test that cannot go on without the value")]
 
 use std::assert_matches;
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
@@ -472,13 +471,16 @@ fn a_watch_ends_without_reporting_a_loss_when_the_runtime_of_its_node_is_dropped
     assert_eq!(runtime().block_on(within(watch.next())), None);
 }
 
-/// Writes these numbers as commands, spread over all partitions. Returns the partition and offset of each.
-async fn write_all(writer: &Data, numbers: std::ops::Range<u32>) -> BTreeSet<(PartitionId, u64, Bytes)> {
-    let mut written = BTreeSet::new();
+/// A command, with its partition and offset. The offset is unknown if the write was replayed after a failover.
+type Written = (PartitionId, Option<u64>, Bytes);
+
+/// Writes these numbers as commands, spread over all partitions.
+async fn write_all(writer: &Data, numbers: std::ops::Range<u32>) -> Vec<Written> {
+    let mut written = Vec::new();
     for number in numbers {
         let (partition, command) = (PartitionId(number % PARTITIONS), Bytes::from(number.to_string()));
         let done = within(writer.write(partition, command.clone(), &write_options())).await.unwrap();
-        written.insert((partition, done.offset, command));
+        written.push((partition, (!done.replayed).then_some(done.offset), command));
     }
     written
 }
@@ -507,12 +509,14 @@ async fn follow_all(data: &Data, count: usize) -> JoinHandle<Vec<(PartitionId, u
 }
 
 /// Checks that each event arrived once, and those of each partition in order.
-fn assert_heard(heard: &[(PartitionId, u64, Bytes)], written: &BTreeSet<(PartitionId, u64, Bytes)>) {
+fn assert_heard(heard: &[(PartitionId, u64, Bytes)], written: &[Written]) {
     assert_eq!(heard.len(), written.len());
     for partition in (0..PARTITIONS).map(PartitionId) {
-        let heard: Vec<_> = heard.iter().filter(|(of, ..)| *of == partition).collect();
-        let written: Vec<_> = written.iter().filter(|(of, ..)| *of == partition).collect();
-        assert_eq!(heard, written, "{partition}");
+        let mut heard = heard.iter().filter(|(of, ..)| *of == partition);
+        for (_, offset, command) in written.iter().filter(|(of, ..)| *of == partition) {
+            let (_, heard_at, event) = heard.next().unwrap();
+            assert_eq!((*heard_at, event), (offset.unwrap_or(*heard_at), command), "{partition}");
+        }
     }
 }
 
