@@ -41,7 +41,7 @@ pub(super) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
 fn admit(shared: &Arc<Shared>, connection: Connection) {
     let host = connection.peer_host().to_owned();
     let own_max = shared.options.limits.handshakes_per_host_max;
-    // A node sends its hello at once, so every connection that still waits for one is idle.
+    // A node sends its hello at once, so every connection that still waits for one can be evicted.
     if let Some(slot) = shared.handshakes.admit(host, own_max, || Usage::New) {
         shared.spawn(serve(shared.clone(), connection, slot));
     }

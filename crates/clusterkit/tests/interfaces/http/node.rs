@@ -27,7 +27,11 @@ pub(crate) struct TestNode {
 /// Starts a node that forms a cluster alone, or joins the cluster of `seeds`. Waits until the node is
 /// ready.
 pub(crate) async fn start(name: &str, seeds: &[String]) -> TestNode {
-    let node = launch(name, seeds).await;
+    start_with(name, seeds, |builder| builder).await
+}
+
+async fn start_with(name: &str, seeds: &[String], configure: fn(Builder) -> Builder) -> TestNode {
+    let node = launch_with(name, seeds, configure).await;
     node.ck.ready().await.expect("node is ready");
     node.ck.protocol().wait_until_serving().await;
     node
@@ -67,9 +71,15 @@ pub(crate) async fn single() -> TestNode {
 
 /// Starts three nodes that hold every partition. The second and the third get a public address as seed.
 pub(crate) async fn three() -> Vec<TestNode> {
-    let first = start("node-1", &[]).await;
+    three_with(|builder| builder).await
+}
+
+/// Like [`three`], with additional settings.
+pub(crate) async fn three_with(configure: fn(Builder) -> Builder) -> Vec<TestNode> {
+    let first = start_with("node-1", &[], configure).await;
     let seeds = [first.addr.to_string()];
-    let (second, third) = tokio::join!(start("node-2", &seeds), start("node-3", &seeds));
+    let (second, third) =
+        tokio::join!(start_with("node-2", &seeds, configure), start_with("node-3", &seeds, configure));
     let nodes = vec![first, second, third];
     for node in &nodes {
         wait_for(&node.ck, |topology| is_whole(topology, 3)).await;

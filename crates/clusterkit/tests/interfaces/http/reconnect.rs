@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::routing::get;
 use axum::{Extension, Router};
-use clusterkit::ClusterKit;
 use clusterkit::http::{self, BatchErrors, code};
+use clusterkit::{ClusterKit, ControllerConfig};
 use futures_util::stream::once;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::PATIENCE;
-use super::node::{TestNode, launch, single, three};
+use super::node::{TestNode, launch, single, three_with};
 
 /// Pause between the requests of a client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
@@ -96,7 +96,8 @@ async fn serve(ck: &ClusterKit, release: CancellationToken) -> SocketAddr {
 /// Starts three nodes, and crashes two of them. Returns the third when it has begun to close connections.
 async fn without_controller() -> TestNode {
     let started = Instant::now();
-    let mut nodes = three().await;
+    // With the default timeouts, the loss of the controller is noticed long before connections may be closed.
+    let mut nodes = three_with(|builder| builder.controller(ControllerConfig::default())).await;
     let survivor = nodes.pop().expect("three nodes");
     let mut connection = Connection::http1(survivor.addr).await;
     for node in nodes {
