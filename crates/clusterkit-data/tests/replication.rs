@@ -783,6 +783,30 @@ async fn the_only_node_waits_for_its_own_partitions() {
     assert!(refusal(&other).await.contains("are gone"), "the directory excuses only one loss");
 }
 
+/// The replicas of both clusters have the same uids, so the records of one would be applied to the state of the other.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_of_another_node_is_refused() {
+    let (dirs, partition) = ([(); 2].map(|()| TempDir::new().unwrap()), PartitionId(0));
+    for (dir, commands) in dirs.iter().zip([&["a"][..], &["x", "y", "z"]]) {
+        let node = start(dir.path(), 1, &[]).await;
+        for command in commands {
+            within(node.data.write(partition, *command, &write_options())).await.unwrap();
+        }
+        stop(node).await;
+    }
+    let [used, other] = dirs.each_ref().map(|dir| dir.path().join("1/partitions/log"));
+    let kept = dirs[0].path().join("kept");
+    std::fs::rename(&used, &kept).unwrap();
+    std::fs::rename(&other, &used).unwrap();
+    let error = refusal(&dirs[0].path().join("1")).await;
+    assert!(error.contains("partitions/log belongs to another node or cluster"), "{error}");
+    std::fs::rename(&used, &other).unwrap();
+    std::fs::rename(&kept, &used).unwrap();
+    let node = start(dirs[0].path(), 1, &[]).await;
+    assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 1);
+    stop(node).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_continues_from_its_state_when_an_operator_sets_the_log_aside() {
     let (dir, partition) = (TempDir::new().unwrap(), PartitionId(0));

@@ -156,13 +156,13 @@ pub enum OpenError {
     /// The configuration of the replicas violates a rule. Nothing was changed.
     #[error("invalid `Options::replicas`: {0}")]
     Options(&'static str),
-    /// The storage was created in another data directory. Nothing was changed.
+    /// The storage, or its log, was created in another data directory. Nothing was changed.
     #[error(
-        "{} belongs to another node or cluster; put this node's own partitions there, or add .damaged-1 to its name to copy the data from other nodes",
+        "{} belongs to another node or cluster; put this node's own directory there, or add .damaged-1 to its name to copy the data from other nodes",
         path.display()
     )]
     OtherOwner {
-        /// Directory of the storage.
+        /// Directory of the storage or the log.
         path: PathBuf,
     },
     /// The system provides no random numbers. Nothing was changed.
@@ -195,9 +195,9 @@ impl NodeStorage {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join(LOCK_NAME)).map_err(OpenError::Lock)?;
         let mut identity = Identity::read(&**disk, dir)?;
-        let owner =
-            identity.and_then(Identity::owner).filter(|_| matches!(options.state, StateOptions::Disk(_)));
-        if owner.is_some_and(|owner| owner != options.owner) {
+        // With states in memory, no stored record is used again, so any owner is accepted.
+        let owner = matches!(options.state, StateOptions::Disk(_)).then_some(options.owner);
+        if identity.and_then(Identity::owner).zip(owner).is_some_and(|(found, own)| found != own) {
             return Err(OpenError::OtherOwner { path: dir.to_owned() });
         }
         // A new log is created, and the states of the placed replicas are kept for rule D4.
@@ -215,8 +215,13 @@ impl NodeStorage {
             Some(identity) => identity,
             None => Identity::new(options.owner, options.nonce).write(&**disk, dir)?,
         };
-        let (mut log, recovery) =
-            SharedLog::open(Arc::clone(disk), &dir.join(LOG_NAME), &options.log).map_err(OpenError::Log)?;
+        let log_options = shared_log::Options { owner: owner.map(|owner| owner.0), ..options.log.clone() };
+        let (mut log, recovery) = match SharedLog::open(Arc::clone(disk), &dir.join(LOG_NAME), &log_options) {
+            Err(shared_log::OpenError::OtherOwner { dir }) => {
+                return Err(OpenError::OtherOwner { path: dir });
+            }
+            opened => opened.map_err(OpenError::Log)?,
+        };
         if let Some(shared_log::LogDamage { places, streams, .. }) = &recovery.damage {
             let (count, first, torn) = (places.len(), places.first(), &recovery.torn);
             warn!(count, ?first, ?streams, ?torn, "found damaged entries in the log; check the disk");

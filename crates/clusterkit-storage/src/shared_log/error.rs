@@ -42,6 +42,12 @@ pub enum OpenError {
         /// Path of the directory.
         dir: PathBuf,
     },
+    /// The log was created with another [`owner`](super::Options::owner). The disk is unchanged.
+    #[error("the log in {} belongs to another owner; put the right log there", dir.display())]
+    OtherOwner {
+        /// Path of the directory.
+        dir: PathBuf,
+    },
     /// The segment size in the options is too small or too large. Nothing changed.
     #[error(
         "segment size {segment_bytes} is invalid; use {SHARED_SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX} bytes"

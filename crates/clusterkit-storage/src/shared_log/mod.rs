@@ -61,7 +61,7 @@
 //! entry says that the segment is free, and once the entry is durable, the file is removed.
 //! [`SharedLog::compact`] moves the records of sparse segments to the end of the log, so that a stream with a
 //! few old records doesn't keep whole segments alive. The file `format` marks the directory as a shared log
-//! and has the format version.
+//! and has the format version and the owner.
 //!
 //! # Cost
 //!
@@ -132,6 +132,9 @@ pub struct Options {
     /// up is taken for an entry when recovery searches for valid entries after damage. An existing log keeps
     /// its salt.
     pub salt: u64,
+    /// Id of the owner, which a new log stores. A log that has stored another id is refused. Default: `None`,
+    /// which accepts any log.
+    pub owner: Option<u64>,
     /// Free disk space, in bytes, that the log leaves to others, such as a state store that must write before
     /// this log can release records. With less free space, the log prepares no segments, as if the disk were
     /// full. Default: 0.
@@ -143,7 +146,8 @@ pub struct Options {
 impl Options {
     /// Creates options with this salt and defaults for everything else.
     pub fn new(salt: u64) -> Self {
-        Options { segment_bytes: SEGMENT_BYTES_DEFAULT, salt, free_bytes_min: 0, free_bytes_min_urgent: 0 }
+        let segment_bytes = SEGMENT_BYTES_DEFAULT;
+        Options { segment_bytes, salt, owner: None, free_bytes_min: 0, free_bytes_min_urgent: 0 }
     }
 }
 

@@ -95,7 +95,10 @@ impl SharedLog {
         };
         match format {
             None if !files.segments.is_empty() => Err(OpenError::FormatMissing { dir: dir.to_path_buf() }),
-            None | Some(Format { created: false, .. }) => create(segments, segment_bytes, &files),
+            None | Some(Format { created: false, .. }) => create(segments, options, &files),
+            Some(Format { owner: Some(owner), .. }) if options.owner.is_some_and(|own| own != owner) => {
+                Err(OpenError::OtherOwner { dir: dir.to_path_buf() })
+            }
             Some(Format { created: true, .. }) => recover(&segments, segment_bytes, &files),
         }
     }
@@ -134,10 +137,12 @@ impl Files {
     }
 }
 
-/// Contents of the file `format`: version (2 bytes), 1 if the log was created completely (1), salt (8).
+/// Contents of the file `format`: version (2 bytes), 1 if the log was created completely (1), salt (8),
+/// and the owner (8) if the log has one.
 struct Format {
     created: bool,
     salt: u64,
+    owner: Option<u64>,
 }
 
 impl Format {
@@ -155,7 +160,7 @@ impl Format {
         };
         let created = body.try_get_u8().map_err(damaged)? == 1;
         let salt = body.try_get_u64_le().map_err(damaged)?;
-        Ok(Some(Format { created, salt }))
+        Ok(Some(Format { created, salt, owner: body.try_get_u64_le().ok() }))
     }
 
     fn write(&self, dir: &SegmentDir) -> Result<(), DiskError> {
@@ -163,14 +168,16 @@ impl Format {
         body.put_u16_le(VERSION);
         body.put_u8(u8::from(self.created));
         body.put_u64_le(self.salt);
+        body.extend(self.owner.into_iter().flat_map(u64::to_le_bytes));
         Ok(write_checked(&*dir.disk, &dir.root.join(FORMAT_NAME), &body)?)
     }
 }
 
 /// Creates a log, or starts over if an earlier process didn't complete the creation.
-fn create(dir: SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
-    let salt = dir.salt;
-    Format { created: false, salt }.write(&dir)?;
+fn create(dir: SegmentDir, options: &Options, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
+    let segment_bytes = options.segment_bytes;
+    let format = Format { created: false, salt: dir.salt, owner: options.owner };
+    format.write(&dir)?;
     let leftover_count = files.remove_except(&dir, &BTreeSet::new())?;
     let mark: Arc<dyn DiskFile> = Arc::from(dir.disk.open(&dir.root.join(MARK_NAME), OpenMode::Create)?);
     let active = dir.prepare(SegmentId(1), segment_bytes)?;
@@ -182,7 +189,7 @@ fn create(dir: SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedL
     log.write_mark()?;
     log.mark.sync_all()?;
     log.dir.disk.sync_dir(&log.dir.root)?;
-    Format { created: true, salt }.write(&log.dir)?;
+    Format { created: true, ..format }.write(&log.dir)?;
     Ok((log, Recovery { leftover_count, ..Recovery::default() }))
 }
 

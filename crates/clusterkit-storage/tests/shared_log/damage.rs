@@ -767,6 +767,22 @@ fn a_log_without_its_format_is_not_a_new_log() {
     assert_matches!(open(&disk), Err(OpenError::SegmentsMissing { .. }));
 }
 
+#[test]
+fn a_log_is_refused_only_if_it_names_another_owner() {
+    for (creator, opener, is_refused) in
+        [(Some(1), Some(2), true), (Some(1), Some(1), false), (Some(1), None, false), (None, Some(2), false)]
+    {
+        let disk = SimDisk::new();
+        let open =
+            |owner| SharedLog::open(Arc::new(disk.clone()), Path::new(DIR), &Options { owner, ..options() });
+        open(creator).unwrap().0.close().unwrap();
+        match open(opener) {
+            Ok(_) => assert!(!is_refused, "{creator:?}, then {opener:?}"),
+            Err(error) => assert!(is_refused && matches!(error, OpenError::OtherOwner { .. }), "{error}"),
+        }
+    }
+}
+
 /// Creates a log with streams 1 to 3 and damages the headers of the first records of `first` and of stream 2.
 /// A later record of stream 2 identifies its own damage; a later record of `first` exists only if `last` is
 /// true.
