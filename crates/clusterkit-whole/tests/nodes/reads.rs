@@ -334,14 +334,21 @@ fn stopped_with_value() -> Cluster<Node> {
     cluster
 }
 
+fn uid_at_first_node(topology: &clusterkit::Topology) -> u64 {
+    topology.partitions[0].replicas.iter().find(|replica| number(&replica.node) == 1).unwrap().uid.0
+}
+
 /// Checks that node 1 doesn't answer while it is alone, and that it gets the value back from the other nodes.
 fn check_refusal_and_repair(cluster: &mut Cluster<Node>, refusal: QueryError) {
     let options = RequestOptions { read: ReadConsistency::Any, ..RequestOptions::default() };
     let read = cluster.run_on(1, |node| async move { node.kv.read(&"key".into(), &options).await.map(drop) });
     assert_eq!(read.unwrap(), Err(ServiceError::Query(refusal)));
+    let damaged = uid_at_first_node(&cluster.node(1).unwrap().kit.protocol().last_known_topology().unwrap());
     (2..=NODES).for_each(|node| cluster.start(node));
     wait_until_healthy(cluster);
     cluster.run_for(Duration::from_secs(10));
+    let topology = cluster.node(1).unwrap().kit.topology();
+    assert_ne!(uid_at_first_node(&topology), damaged, "the damaged replica is replaced");
     (1..=NODES).for_each(|node| cluster.kill(node));
     start_alone(cluster, 1);
     assert_eq!(get(cluster, 1, ReadConsistency::Any).len(), 100_000);
@@ -361,13 +368,8 @@ fn a_node_without_a_majority_does_not_answer_from_a_lost_state() {
 fn damage_that_a_node_finds_without_a_majority_is_repaired_later() {
     let mut cluster = stopped_with_value();
     start_alone(&mut cluster, 1);
-    let uid = cluster.node(1).unwrap().kit.protocol().last_known_topology().unwrap().partitions[0]
-        .replicas
-        .iter()
-        .find(|replica| number(&replica.node) == 1)
-        .unwrap()
-        .uid;
-    let file = format!("/data/partitions/state/{:03}.pages", uid.0);
+    let uid = uid_at_first_node(&cluster.node(1).unwrap().kit.protocol().last_known_topology().unwrap());
+    let file = format!("/data/partitions/state/{uid:03}.pages");
     (5..500).for_each(|page| cluster.disk(1).flip_bit(Path::new(&file), page * 4_096 + 100, 0).unwrap());
     check_refusal_and_repair(&mut cluster, QueryError::Damaged);
 }
