@@ -1,6 +1,7 @@
 package clusterkit
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"reflect"
@@ -73,11 +74,20 @@ func (c *call) check(err error) *call {
 func (c *call) withJSON(body any) *call {
 	c.header["content-type"] = "application/json"
 	var err error
-	if c.body, err = json.Marshal(body); err != nil {
+	if c.body, err = marshal(body); err != nil {
 		c.check(invalid("an argument can't be written as JSON (%w); convert or remove that value", err))
 		return c
 	}
 	return c.check(checkUTF8(reflect.ValueOf(body)))
+}
+
+// marshal is json.Marshal without the escapes of <, > and &, which take six bytes each and count against the limits of requests.
+func marshal(value any) ([]byte, error) {
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(value)
+	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
 }
 
 func (c *call) needsLeader() bool {

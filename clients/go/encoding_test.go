@@ -48,6 +48,11 @@ func TestLargeFloatsAreNotWrittenAsIntegers(t *testing.T) {
 	expect(t, "JSON", string(text), `{"f":1e+19,"g":9.223372e+18}`)
 }
 
+func TestMarkupIsNotEscapedInRequests(t *testing.T) {
+	request := (&call{header: map[string]string{}}).withJSON([]GraphOperation{CreateNode("a", Properties{"p": "<&>"})})
+	expect(t, "body", string(request.body), `[{"create_node":{"id":"a","properties":{"p":"<&>"}}}]`)
+}
+
 type hexText string
 
 func (h hexText) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, []byte(h)), nil }

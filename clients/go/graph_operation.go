@@ -1,7 +1,5 @@
 package clusterkit
 
-import "encoding/json"
-
 // graphIDBytes is the number of random bytes in a generated id.
 const graphIDBytes = 10
 
@@ -69,5 +67,5 @@ func (o GraphOperation) Expect(cid CID) GraphOperation {
 
 // MarshalJSON writes the operation in the format of the HTTP API.
 func (o GraphOperation) MarshalJSON() ([]byte, error) {
-	return json.Marshal(map[string]operationFields{o.name: o.fields})
+	return marshal(map[string]operationFields{o.name: o.fields})
 }

@@ -21,7 +21,7 @@ type CID string
 type Properties map[string]any
 
 // MarshalJSON writes the properties as DAG-JSON.
-func (p Properties) MarshalJSON() ([]byte, error) { return json.Marshal(mapValues(p, toDAG)) }
+func (p Properties) MarshalJSON() ([]byte, error) { return marshal(mapValues(p, toDAG)) }
 
 // UnmarshalJSON reads the properties from DAG-JSON.
 func (p *Properties) UnmarshalJSON(text []byte) error {

@@ -22,6 +22,13 @@ export function toBuffer(name: string, bytes: Bytes, bytesMax = Infinity): Buffe
   return buffer;
 }
 
+/** Refuses options of other methods, which the type checker accepts in a variable. A write must not ignore them. */
+export function refuseOptions(options: object | undefined, names: readonly string[], advice: string): void {
+  const isSet = (name: string) => ((options as Record<string, unknown> | undefined)?.[name] ?? false) !== false;
+  const name = names.find(isSet);
+  if (name !== undefined) throw new InvalidArgumentError(`this method doesn't support ${name}; omit it, or ${advice}`);
+}
+
 export function checkedPrefix(prefix: Bytes, name = "prefix"): Buffer {
   return toBuffer(name, prefix, KEY_BYTES_MAX);
 }

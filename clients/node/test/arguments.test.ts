@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client } from "../src/client.js";
+import type { SetOptions } from "../src/kv/kv.js";
 import type { Call } from "../src/net/call.js";
 import { Cluster } from "../src/net/cluster.js";
 
@@ -25,6 +26,35 @@ test("namespace, read and ack of a client are the defaults of its calls", async 
       ["tenant", undefined, undefined],
     ],
   );
+});
+
+test("a write refuses the conditions and expiries that it would ignore", async (t) => {
+  const run = t.mock.method(Cluster.prototype, "run", async () => assert.fail("a request was sent"));
+  const { kv } = new Client(options);
+  const conditions: SetOptions[] = [{ ifAbsent: true }, { ifExists: true }, { ifVersion: 0n }];
+  for (const unsupported of [...conditions, { ttlMs: 1 }, { keepTtl: true }] as SetOptions[]) {
+    assert.throws(() => kv.with(unsupported), { kind });
+    await assert.rejects(kv.getSet("a", "x", unsupported), { kind });
+    await assert.rejects(kv.append("a", "x", unsupported), { kind });
+    await assert.rejects(kv.incr("a", 1, unsupported), { kind });
+    await assert.rejects(kv.expire("a", 1, unsupported), { kind });
+    await assert.rejects(kv.persist("a", unsupported), { kind });
+    await assert.rejects(kv.setMany([["a", "x"]], unsupported), { kind });
+    await assert.rejects(kv.deletePrefix("a", unsupported), { kind });
+  }
+  for (const condition of conditions) {
+    await assert.rejects(kv.setUnconfirmed("a", "x", condition as never), { kind });
+  }
+  assert.equal(run.mock.callCount(), 0);
+  kv.with({ ifAbsent: false, ttlMs: undefined } as SetOptions);
+});
+
+test("the options of a job are refused as options of several jobs", async () => {
+  const queue = new Client(options).queue("q");
+  for (const unsupported of [{ delayMs: 1 }, { group: "a" }, { retriesMax: 0 }] as never[]) {
+    assert.throws(() => queue.with(unsupported), { kind });
+    await assert.rejects(queue.enqueueMany([{ payload: "x" }], unsupported), { kind });
+  }
 });
 
 test("a namespace must be a string", () => {

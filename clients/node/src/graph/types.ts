@@ -6,7 +6,7 @@
  */
 export type PropertyValue = null | boolean | number | bigint | string | readonly PropertyValue[] | Properties;
 
-/** The properties of a node or edge, at most 256 KiB. */
+/** The properties of a node or edge, at most 256 KiB. A number without a fraction may be stored as an integer. */
 export type Properties = { readonly [name: string]: PropertyValue };
 
 /** A node or edge after a change. */

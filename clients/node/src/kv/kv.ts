@@ -36,6 +36,9 @@ export interface ScanOptions extends ReadOptions {
   pageEntries?: number | undefined;
 }
 
+const CONDITIONS = ["ifVersion", "ifAbsent", "ifExists"] satisfies (keyof SetOptions)[];
+const SET_OPTIONS = [...CONDITIONS, "ttlMs", "keepTtl"] satisfies (keyof SetOptions)[];
+
 /**
  * The key-value store. A key has 1 to 4,096 bytes, a value at most 4 MiB. Keys with the same text in braces, such as
  * `{user1}.name` and `{user1}.mail`, are in the same partition. A write takes effect once, even if it is retried.
@@ -50,7 +53,7 @@ export class Kv {
 
   /** Returns a handle whose calls have these options by default, such as another namespace. */
   with(defaults: ReadOptions & WriteOptions): Kv {
-    return new Kv(this.#scope.with(defaults));
+    return new Kv(this.#plainScope(defaults));
   }
 
   /** Returns the entry of a key, or undefined if the key doesn't exist. */
@@ -82,7 +85,7 @@ export class Kv {
   /** Sets the value of a key, and returns the new version. */
   async set(key: Bytes, value: Bytes, options: SetOptions = {}): Promise<bigint> {
     const call = { query: expiry(options), headers: condition(options), body: args.checkedValue(value) };
-    const reply = existing(await this.#write(key, "", { method: "PUT", ...call }, options));
+    const reply = existing(await write(this.#scope.with(options), key, "", { method: "PUT", ...call }));
     return reply.decode(() => wire.integer(reply.integer("etag")));
   }
 
@@ -93,19 +96,20 @@ export class Kv {
 
   /** Sets a value without waiting for replication. It is lost if the leader fails, and isn't retried once sent. */
   async setUnconfirmed(key: Bytes, value: Bytes, options: ServiceOptions & { ttlMs?: number } = {}): Promise<void> {
+    args.refuseOptions(options, CONDITIONS, "call set");
     const call = { query: { ack: "leader", ...expiry(options) }, body: args.checkedValue(value) };
-    existing(await this.#write(key, "", { kind: "unnumbered", method: "PUT", ...call }, options));
+    existing(await write(this.#scope.with(options), key, "", { kind: "unnumbered", method: "PUT", ...call }));
   }
 
   /** Sets the value of a key, removes its expiry, and returns the old value, which may have at most 16 KiB. */
   async getSet(key: Bytes, value: Bytes, options?: WriteOptions): Promise<Buffer | undefined> {
-    const reply = await this.#write(key, "/getset", { body: args.checkedValue(value) }, options);
+    const reply = await write(this.#plainScope(options), key, "/getset", { body: args.checkedValue(value) });
     return reply.json((body) => wire.optional(body.old_value_base64, wire.base64));
   }
 
   /** Deletes a key. Returns true if it existed. */
   async delete(key: Bytes, options: DeleteOptions = {}): Promise<boolean> {
-    const reply = await this.#write(key, "", { method: "DELETE", headers: condition(options) }, options);
+    const reply = await write(this.#scope.with(options), key, "", { method: "DELETE", headers: condition(options) });
     return existing(reply).json((body) => wire.flag(body.existed));
   }
 
@@ -121,18 +125,18 @@ export class Kv {
 
   /** Appends to the value of a key, and returns the new size in bytes. A missing key counts as empty. */
   async append(key: Bytes, value: Bytes, options?: WriteOptions): Promise<number> {
-    const reply = await this.#write(key, "/append", { body: args.checkedValue(value) }, options);
+    const reply = await write(this.#plainScope(options), key, "/append", { body: args.checkedValue(value) });
     return reply.json((body) => wire.count(body.value_bytes));
   }
 
   /** Sets the time to live of a key. Returns false if the key doesn't exist. */
   async expire(key: Bytes, ttlMs: number, options?: WriteOptions): Promise<boolean> {
-    return !(await this.#write(key, "/expire", { query: expiry({ ttlMs }) }, options)).isMissing;
+    return !(await write(this.#plainScope(options), key, "/expire", { query: expiry({ ttlMs }) })).isMissing;
   }
 
   /** Removes the expiry of a key. Returns false if the key had none or doesn't exist. */
   async persist(key: Bytes, options?: WriteOptions): Promise<boolean> {
-    const reply = await this.#write(key, "/persist", {}, options);
+    const reply = await write(this.#plainScope(options), key, "/persist", {});
     return !reply.isMissing && reply.json((body) => wire.flag(body.changed));
   }
 
@@ -153,7 +157,7 @@ export class Kv {
     pairs: Iterable<readonly [key: Bytes, value: Bytes]>,
     options?: WriteOptions,
   ): Promise<PromiseSettledResult<bigint>[]> {
-    const scope = this.#scope.with(options);
+    const scope = this.#plainScope(options);
     const kv = new Kv(scope);
     const list = args.checkedList(pairs, "[key, value] pairs", (pair) => Array.isArray(pair) && pair.length === 2);
     return setMany(scope, list, (key, value) => kv.set(key, value));
@@ -178,7 +182,7 @@ export class Kv {
    * still be under way, so use a new prefix for new keys.
    */
   async deletePrefix(prefix: Bytes, options?: WriteOptions): Promise<number> {
-    const scope = this.#scope.with(options);
+    const scope = this.#plainScope(options);
     const bytes = args.checkedPrefix(prefix);
     const query = { ack: scope.ack, prefix: bytes, all: bytes.length === 0 || undefined };
     const reply = await scope.run({ kind: "sweep", method: "DELETE", path: "/v1/kv", query });
@@ -199,15 +203,14 @@ export class Kv {
     return scope.run({ kind: "read", method, path: wire.keyPath(key) + suffix, key, read: scope.settings.read });
   }
 
-  #write(name: Bytes, suffix: string, call: Partial<Call>, options: WriteOptions | undefined): Promise<Reply> {
-    const scope = this.#scope.with(options);
-    const key = args.checkedKey(name);
-    const query = { ack: scope.ack, ...call.query };
-    return scope.run({ kind: "write", method: "POST", path: wire.keyPath(key) + suffix, key, ...call, query });
+  /** Returns the scope of writes that take neither a condition nor an expiry from their options. */
+  #plainScope(options: WriteOptions | undefined): Scope {
+    args.refuseOptions(options, SET_OPTIONS, "pass it to set");
+    return this.#scope.with(options);
   }
 
   async #count(key: Bytes, suffix: string, by: number | bigint, options: WriteOptions | undefined): Promise<bigint> {
-    const reply = await this.#write(key, suffix, { query: { by: args.checkedInteger("by", by) } }, options);
+    const reply = await write(this.#plainScope(options), key, suffix, { query: { by: args.checkedInteger("by", by) } });
     return reply.json((body) => wire.integer(body.number));
   }
 
@@ -229,6 +232,12 @@ export class Kv {
       cursor = page.next;
     } while (cursor !== undefined);
   }
+}
+
+function write(scope: Scope, name: Bytes, suffix: string, call: Partial<Call>): Promise<Reply> {
+  const key = args.checkedKey(name);
+  const query = { ack: scope.ack, ...call.query };
+  return scope.run({ kind: "write", method: "POST", path: wire.keyPath(key) + suffix, key, ...call, query });
 }
 
 function expiry({ ttlMs, keepTtl }: SetOptions): wire.Query {

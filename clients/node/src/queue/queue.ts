@@ -1,4 +1,4 @@
-import { type Bytes, checkedCount, checkedList, checkedMs } from "../arguments.js";
+import { type Bytes, checkedCount, checkedList, checkedMs, refuseOptions } from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 import { QUEUE_WAIT_MS, REASON_BYTES_MAX } from "../limits.js";
 import type { Call } from "../net/call.js";
@@ -41,6 +41,8 @@ export interface QueueStats {
   oldestReadyMs: number | undefined;
 }
 
+const JOB_OPTIONS: (keyof JobOptions)[] = ["headers", "priority", "delayMs", "retriesMax", "idempotencyKey", "group"];
+
 /**
  * A work queue. Delivery is at least once: a job comes back until it is acknowledged. The first job creates the queue;
  * until then, `lease`, `ready` and `stats` fail with a `NotFoundError`. `ack`, `nack` and `extend` fail with a
@@ -62,6 +64,7 @@ export class Queue {
 
   /** Returns a handle whose calls have these options by default, such as another namespace. */
   with(defaults: ServiceOptions): Queue {
+    refuseOptions(defaults, JOB_OPTIONS, "set it for each job");
     return new Queue(this.#scope.with(defaults), this.name);
   }
 
@@ -74,6 +77,7 @@ export class Queue {
 
   /** Adds up to 1,024 jobs, and returns their ids. Adds all or none; in a queue with lanes, those of each lane. */
   async enqueueMany(jobs: Iterable<NewJob>, options?: ServiceOptions): Promise<string[]> {
+    refuseOptions(options, JOB_OPTIONS, "set it for each job");
     const checked = checkedList(jobs, 'jobs such as { payload: "text" }', (job) => job?.payload !== undefined);
     const batch = { jobs: checked.map(encodeJob) };
     if (batch.jobs.length === 0) return [];
