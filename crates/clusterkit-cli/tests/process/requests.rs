@@ -100,6 +100,7 @@ fn invalid_requests_get_the_right_error_code_and_change_nothing() {
         ("PUT", "/v1/kv/k?ack=most", &[], "x", (400, "invalid_value")),
         ("PUT", "/v1/kv/k?ns=a%2Fb", &[], "x", (400, "invalid_value")),
         ("PUT", "/v1/kv/k", &["if-match: 7"], "x", (400, "invalid_value")),
+        ("PUT", "/v1/kv/k", &["if-match: *", "if-match: \"1\""], "x", (400, "invalid_value")),
         ("PUT", "/v1/kv/k", &["ck-request: 1.2"], "x", (400, "invalid_value")),
         ("PUT", "/v1/kv/k", &[&numberless], "x", (400, "invalid_value")),
         ("PUT", "/v1/kv/k", &[&elsewhere], "x", (400, "invalid_value")),

@@ -277,11 +277,14 @@ impl Handler {
         }
         // A write must not ignore a condition or a body that was meant to restrict it.
         let is_strict = !self.is_compat && !method.is_safe();
-        if is_strict
-            && !self.is_conditional
-            && (headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH))
-        {
-            return Err(invalid("this route doesn't support `if-match` and `if-none-match`; omit them"));
+        for name in [header::IF_MATCH, header::IF_NONE_MATCH].iter().filter(|_| is_strict) {
+            let count = headers.get_all(name).iter().count();
+            if count > 0 && !self.is_conditional {
+                return Err(invalid("this route doesn't support `if-match` and `if-none-match`; omit them"));
+            }
+            if count > 1 {
+                return Err(invalid(format!("the header `{name}` is repeated; send it only once")));
+            }
         }
         let name = match self.segment {
             Some((index, name)) => {

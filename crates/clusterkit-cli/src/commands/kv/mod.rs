@@ -174,11 +174,11 @@ fn name(key: Option<&str>, key_base64: Option<&str>) -> KeyText {
     }
 }
 
-/// Formats a value for display: as text if a terminal can print it, otherwise in base64.
+/// Formats a value for display: as text if a terminal can print it and it doesn't look like base64, otherwise in base64.
 pub(super) fn shown(value_base64: &str) -> String {
     let bytes = from_base64(value_base64).unwrap_or_default();
     match std::str::from_utf8(&bytes) {
-        Ok(text) if is_visible(text) => text.to_owned(),
+        Ok(text) if is_visible(text) && !text.starts_with("base64:") => text.to_owned(),
         _ => format!("base64:{value_base64}"),
     }
 }
@@ -237,6 +237,11 @@ there may be more; continue with --cursor AAAA
         assert_eq!(rows(&page, true), expect);
         let head = "KEY          VERSION  BYTES  EXPIRES\n";
         assert!(rows(&page, false).starts_with(head), "{}", rows(&page, false));
+    }
+
+    #[test]
+    fn text_cannot_be_mistaken_for_a_binary_value() {
+        assert_eq!(shown("YmFzZTY0Oi93QT0="), "base64:YmFzZTY0Oi93QT0=");
     }
 
     #[test]
