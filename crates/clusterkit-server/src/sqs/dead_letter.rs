@@ -152,6 +152,8 @@ fn destination_of<'a>(from: &Queue<'a>, arn: &str) -> Result<Queue<'a>> {
         to if to.options.request.namespace != from.options.request.namespace => {
             Err(invalid("the destination is in another namespace; choose one in the same namespace"))
         }
+        // The move would lease its own copies again, and so change the order of groups.
+        to if to.name == from.name => Err(invalid("the destination is the source; choose another queue")),
         to if to.is_fifo() != from.is_fifo() => {
             Err(invalid("only one of the two queues is a FIFO queue; choose a destination of the same type"))
         }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use clusterkit::ClusterKit;
-use clusterkit_sim::cluster::Cluster;
+use clusterkit_sim::cluster::{Cluster, Progress};
 use clusterkit_sim_disk::SimDisk;
-use hyper::StatusCode;
+use hyper::{Request, StatusCode};
 use serde_json::{Value, json};
 
 use super::queue_http::{request_to, send, serve_with};
@@ -54,10 +55,14 @@ pub(super) fn call(cluster: &mut Cluster<ClusterKit>, method: &str, uri: &str, b
     serde_json::from_slice(response.body()).unwrap()
 }
 
-fn sqs(cluster: &mut Cluster<ClusterKit>, action: &str, body: &Value) -> (StatusCode, Value) {
+fn sqs_request(action: &str, body: &Value) -> Request<Bytes> {
     let mut request = request_to("POST", "/sqs", &body.to_string());
     request.headers_mut().insert("x-amz-target", format!("AmazonSQS.{action}").parse().unwrap());
-    let response = cluster.request(1, request).unwrap().unwrap();
+    request
+}
+
+fn sqs(cluster: &mut Cluster<ClusterKit>, action: &str, body: &Value) -> (StatusCode, Value) {
+    let response = cluster.request(1, sqs_request(action, body)).unwrap().unwrap();
     (response.status(), serde_json::from_slice(response.body()).unwrap())
 }
 
@@ -212,24 +217,39 @@ fn a_receive_waits_only_once_for_an_unavailable_dead_letter_queue() {
     assert!(cluster.elapsed() - begun < Duration::from_secs(6), "{:?}", cluster.elapsed() - begun);
 }
 
-/// The destination is the source, so that messages arrive during the move.
 #[test]
 fn a_move_of_sqs_messages_does_not_count_new_messages() {
     let mut cluster = formed();
-    let attributes = json!({"FifoQueue": "true", "ContentBasedDeduplication": "true"});
-    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "q.fifo", "Attributes": attributes}));
-    let ids = ["a1", "a2", "a3", "b1"].map(|body| {
-        let message = json!({"QueueUrl": "q.fifo", "MessageBody": body, "MessageGroupId": &body[..1]});
-        sqs(&mut cluster, "SendMessage", &message).1["MessageId"].take()
-    });
-    let task = json!({"SourceArn": arn("q.fifo"), "DestinationArn": arn("q.fifo")});
-    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
-    let (_, found) =
-        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": "q.fifo", "MaxNumberOfMessages": 2}));
-    assert!(
-        found["Messages"].as_array().unwrap().iter().all(|it| !ids.contains(&it["MessageId"])),
-        "{found}"
+    for body in ["old-1", "old-2", "old-3"] {
+        send_to_group(&mut cluster, "from.fifo", body);
+    }
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "to.fifo", "Attributes": {"FifoQueue": "true"}}));
+    // The rate limit delays the move, so that messages arrive during it.
+    send(
+        &mut cluster,
+        request_to("POST", "/v1/queues/to.fifo/rate_limit", r#"{"capacity":1,"refill_rate":1}"#),
     );
+    let task = json!({"SourceArn": arn("from.fifo"), "DestinationArn": arn("to.fifo")});
+    let mut moving = cluster.spawn_request(1, sqs_request("StartMessageMoveTask", &task));
+    cluster.run_for(Duration::from_millis(300));
+    let message = json!({"QueueUrl": "from.fifo", "MessageBody": "new", "MessageGroupId": "other"});
+    assert_eq!(sqs(&mut cluster, "SendMessage", &message).0, 200);
+    cluster.run_for(Duration::from_secs(10));
+    let Progress::Done(response) = moving.progress() else { panic!("no response") };
+    assert_eq!(response.unwrap().status(), 200);
+    let (_, left) =
+        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": "from.fifo", "MaxNumberOfMessages": 2}));
+    assert!(!left.to_string().contains("old-"), "{left}");
+}
+
+#[test]
+fn sqs_messages_are_not_moved_to_their_own_queue() {
+    let mut cluster = formed();
+    let id = send_to_group(&mut cluster, "q.fifo", "first");
+    let task = json!({"SourceArn": arn("q.fifo"), "DestinationArn": arn("q.fifo")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 400);
+    let (_, found) = sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": "q.fifo"}));
+    assert_eq!(found["Messages"][0]["MessageId"], id);
 }
 
 #[test]
@@ -366,9 +386,10 @@ fn sqs_messages_are_deduplicated_for_five_minutes() {
 #[test]
 fn a_moved_sqs_message_blocks_its_group_after_any_number_of_receives() {
     let mut cluster = formed();
-    send_to_group(&mut cluster, "q.fifo", "first");
-    send_to_group(&mut cluster, "q.fifo", "second");
-    let task = json!({"SourceArn": arn("q.fifo"), "DestinationArn": arn("q.fifo")});
+    send_to_group(&mut cluster, "from.fifo", "first");
+    send_to_group(&mut cluster, "from.fifo", "second");
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "q.fifo", "Attributes": {"FifoQueue": "true"}}));
+    let task = json!({"SourceArn": arn("from.fifo"), "DestinationArn": arn("q.fifo")});
     assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
     let receive = json!({"QueueUrl": "q.fifo", "MaxNumberOfMessages": 2, "VisibilityTimeout": 1});
     for _ in 0..12 {
