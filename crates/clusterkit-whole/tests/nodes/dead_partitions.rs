@@ -232,8 +232,8 @@ fn a_move_of_sqs_messages_does_not_count_new_messages() {
     let task = json!({"SourceArn": arn("from.fifo"), "DestinationArn": arn("to.fifo")});
     let mut moving = cluster.spawn_request(1, sqs_request("StartMessageMoveTask", &task));
     cluster.run_for(Duration::from_millis(300));
-    let message = json!({"QueueUrl": "from.fifo", "MessageBody": "new", "MessageGroupId": "other"});
-    assert_eq!(sqs(&mut cluster, "SendMessage", &message).0, 200);
+    let urgent = request_to("POST", "/v1/queues/from.fifo/enqueue", r#"{"payload":"new","priority":9}"#);
+    assert!(send(&mut cluster, urgent).contains("job_id"));
     cluster.run_for(Duration::from_secs(10));
     let Progress::Done(response) = moving.progress() else { panic!("no response") };
     assert_eq!(response.unwrap().status(), 200);
