@@ -57,6 +57,10 @@ test("the options of a job are refused as options of several jobs", async () => 
   }
 });
 
+test("the duration of a lease is refused as a default of a queue", () => {
+  assert.throws(() => new Client(options).queue("q").with({ visibilityMs: 1 } as never), { kind });
+});
+
 test("a namespace must be a string", () => {
   for (const namespace of [null, 7, false] as never[]) {
     assert.throws(() => new Client(options).kv.with({ namespace }), { kind });

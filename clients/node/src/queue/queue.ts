@@ -65,6 +65,7 @@ export class Queue {
   /** Returns a handle whose calls have these options by default, such as another namespace. */
   with(defaults: ServiceOptions): Queue {
     refuseOptions(defaults, JOB_OPTIONS, "set it for each job");
+    refuseOptions(defaults, ["jobsMax", "visibilityMs"], "pass it to lease");
     return new Queue(this.#scope.with(defaults), this.name);
   }
 
@@ -139,8 +140,9 @@ export class Queue {
   /** Starts a worker that calls `handler` for each job. */
   work(handler: JobHandler, options: WorkerOptions = {}): Worker {
     const { cluster, settings } = this.#scope.with(options);
+    const { namespace, deadlineMs } = settings;
     // The caller's signal stops the worker gracefully, so it must not cancel the calls for running jobs.
-    const queue = this.with({ ...settings, signal: cluster.closed });
+    const queue = this.with({ namespace, deadlineMs, signal: cluster.closed });
     return new Worker(queue, handler, { ...options, signal: settings.signal }, cluster.closed);
   }
 
