@@ -498,9 +498,9 @@ impl Builder {
     /// With it, every start of the node is treated like the loss of its disk: its replicas are new and empty,
     /// and [`catch_up`](PartitionHandler::catch_up) copies them from the other nodes before they count. An
     /// acknowledged write survives as long as one in-sync replica of its partition is running. So restart one
-    /// node after the other, and wait until the cluster is healthy in between. If all in-sync replicas of a
-    /// partition have restarted, it has no leader until an operator [accepts the
-    /// loss](crate::Admin::accept_loss).
+    /// node after the other. In between, wait until the restarted node is ready, and then until it reports a
+    /// healthy cluster. If all in-sync replicas of a partition have restarted, it has no leader until an
+    /// operator [accepts the loss](crate::Admin::accept_loss).
     pub fn in_memory(mut self) -> Self {
         self.settings.in_memory = true;
         self
