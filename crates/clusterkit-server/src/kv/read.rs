@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clusterkit_api::Reply;
 use clusterkit_api::kv::StoredValue;
 use clusterkit_api::kv::limits::{GATHERED_BYTES_MAX, VALUE_BYTES_MAX};
-use clusterkit_services::{RequestOptions, ServiceError};
+use clusterkit_services::ServiceError;
 use tokio::time::Instant;
 
 use super::limits::{
@@ -20,10 +20,10 @@ const _: () = assert!(FIRST_READ_BYTES_MAX * SECOND_READ_FACTOR < GATHERED_BYTES
 /// Reads the value of a key.
 pub(super) async fn read_one(key: &Bytes, call: Call<'_>) -> Result<Reply<Option<StoredValue>>> {
     let start = Instant::now();
-    let options = || with_time_left(call.options, start);
+    let options = || call.with_time_left(start);
     for size in attempts(1) {
         let read = Box::pin(async { call.server.kv.read_up_to(key, size.bytes(), &options()).await });
-        match call.admit(size, call.options.deadline.saturating_sub(start.elapsed()), read).await? {
+        match call.admit(size, options().deadline, read).await? {
             Err(ServiceError::ResponseTooLarge) => {}
             result => return Ok(result?),
         }
@@ -41,7 +41,7 @@ pub(super) async fn read_many(
     }
     let (start, kv) = (Instant::now(), &call.server.kv);
     let [first, second, last] = attempts(keys.len());
-    let options = || with_time_left(call.options, start);
+    let options = || call.with_time_left(start);
     let values = 'read: {
         for size in [first, second] {
             let read = async { kv.read_many_up_to(keys, size.bytes(), &options()).await };
@@ -59,8 +59,4 @@ fn attempts(key_count: usize) -> [ReadSize; 3] {
     let first = (key_count * FIRST_READ_BYTES_PER_KEY).clamp(FIRST_READ_BYTES_MIN, FIRST_READ_BYTES_MAX);
     let last = GATHERED_BYTES_MAX.min(key_count * VALUE_BYTES_MAX);
     [ReadSize::Small(first), ReadSize::Large(first * SECOND_READ_FACTOR), ReadSize::Large(last)]
-}
-
-fn with_time_left(options: &RequestOptions, start: Instant) -> RequestOptions {
-    RequestOptions { deadline: options.deadline.saturating_sub(start.elapsed()), ..options.clone() }
 }

@@ -134,13 +134,17 @@ async fn pop(Pop { queue, wait, is_escaped }: Pop, call: Call<'_>) -> Result<Opt
             memory.promise_response(job.payload.len() * growth_max)?;
         }
         let held = HeldJob { job: handle, lease: job.lease };
-        // The job can be in a lane that another node leads.
+        // The job can be in a lane that another node leads. A timeout would lose the job, so the time starts again.
         let options = RequestOptions { forward: true, ..call.options.clone() };
         let acked = call.server.queue.settle(&[held], &SettleAction::Ack, 0, &options).await.pop();
         if acked.transpose()? == Some(SettleOutcome::Done) {
             return Ok(Some((handle, job)));
         }
         // The lease has expired, or the job was removed: another client may have it.
+        if Instant::now() >= until + call.options.deadline / 2 {
+            let message = "the lease of a job ended before the job was removed; try again, or raise `visibility_ms` of the queue";
+            return Err(CallError::new(code::UNAVAILABLE, message));
+        }
     }
 }
 
@@ -156,8 +160,10 @@ async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Cal
     if settings.is_empty() {
         return Ok(call.server.queue.create(queue, QueueAttributes::default(), call.options).await?);
     }
+    let start = Instant::now();
     for (position, setting) in settings.into_iter().enumerate() {
-        let Err(error) = call.server.queue.configure(&queue, setting, call.options).await else { continue };
+        let options = call.with_time_left(start);
+        let Err(error) = call.server.queue.configure(&queue, setting, &options).await else { continue };
         let is_refusal = matches!(error, ServiceError::Queue(_));
         let error = CallError::from(error);
         // Each setting is a write to each lane.

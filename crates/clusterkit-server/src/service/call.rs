@@ -84,6 +84,14 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
+    /// Returns the options for the next step of a request that began at `start`.
+    pub(crate) fn with_time_left(&self, start: Instant) -> RequestOptions {
+        RequestOptions {
+            deadline: self.options.deadline.saturating_sub(start.elapsed()),
+            ..self.options.clone()
+        }
+    }
+
     /// Runs a read when it is its turn, with memory from the client's share. Fails if the client has no memory left, or has
     /// waited for `patience`.
     pub(crate) async fn admit<T>(

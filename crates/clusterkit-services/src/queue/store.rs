@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::id::{Epoch, PartitionId};
+use clusterkit_core::time::Instant;
 use clusterkit_data::{Data, QueryError, ReadConsistency, Watch, WriteError};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
@@ -182,6 +183,20 @@ impl QueueStore {
         }
     }
 
+    /// Like [`run`](Self::run), as one of several steps of a request that ends at `until`.
+    async fn run_until(
+        &self,
+        partition: PartitionId,
+        command: &QueueCommand,
+        until: Instant,
+        options: &RequestOptions,
+    ) -> Result<QueueResponse> {
+        let Ok(options) = options.until(until, &self.data) else {
+            return Err(WriteError::Unavailable.into());
+        };
+        self.run(partition, command, &options).await
+    }
+
     async fn query(
         &self,
         partition: PartitionId,
@@ -214,6 +229,7 @@ impl QueueStore {
         mut jobs: Vec<NewJob>,
         options: &RequestOptions,
     ) -> Result<Vec<(JobHandle, bool)>> {
+        let until = self.data.now() + options.deadline;
         let mut lanes = self.known_lanes(&options.namespace, queue);
         if lanes == 1 {
             let partition = self.partition(queue)?;
@@ -222,7 +238,7 @@ impl QueueStore {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
                 // Enqueues to several lanes neither need their session nor renew it.
                 Err(expired @ ServiceError::Write(WriteError::SessionExpired)) => {
-                    let known = self.lane_count(queue, &for_reads(options)).await;
+                    let known = self.lane_count(queue, &for_reads(options).until(until, &self.data)?).await;
                     lanes = known.ok().filter(|lanes| *lanes > 1).ok_or(expired)?;
                 }
                 response => return enqueued(partition, response?),
@@ -246,7 +262,7 @@ impl QueueStore {
         let enqueue_in_lane = async |lane, jobs| {
             let (partition, lanes) = (self.lane(queue, lane)?, (lane == 0).then_some(lanes));
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes };
-            enqueued(partition, self.run(partition, &command, options).await?)
+            enqueued(partition, self.run_until(partition, &command, until, options).await?)
         };
         let results = send_grouped(groups, PARTITIONS_AT_ONCE_MAX, enqueue_in_lane).await;
         let may_have_jobs = |result: &Result<_>| {
@@ -271,7 +287,8 @@ impl QueueStore {
     /// If the queue has several lanes, this asks first the lane whose turn it is, then the others. As soon as
     /// there is a job, it doesn't wait for further lanes. A lane that doesn't respond or isn't
     /// [writable](Data::is_writable) is skipped, so an empty list doesn't prove that the queue is empty. If another lane
-    /// refuses the lease and no job is found, the request fails.
+    /// refuses the lease and no job is found, the request fails. All lanes share the deadline, so the request also fails if
+    /// the first lane with jobs doesn't commit in time.
     ///
     /// # Errors
     ///
@@ -285,6 +302,7 @@ impl QueueStore {
         wanted: &LeaseRequest,
         options: &RequestOptions,
     ) -> Result<Vec<(JobHandle, LeasedJob)>> {
+        let begun = self.data.now();
         let mut lanes = self.known_lanes(&options.namespace, queue);
         if lanes == 1 {
             match self.lease_in(queue, wanted, 0, 1, options).await {
@@ -295,13 +313,24 @@ impl QueueStore {
         }
         // Empty lanes get no command, but an invalid request is still refused.
         wanted.command(queue, None).check()?;
+        self.lease_in_lanes(queue, wanted, lanes, begun, &options.across(lanes)).await
+    }
+
+    async fn lease_in_lanes(
+        &self,
+        queue: &QueueName,
+        wanted: &LeaseRequest,
+        lanes: u32,
+        begun: Instant,
+        options: &RequestOptions,
+    ) -> Result<Vec<(JobHandle, LeasedJob)>> {
+        let time_left = || options.deadline.saturating_sub(self.data.now().since(begun));
         let turn = self.next_lane(&options.namespace, queue, lanes, RoundRobinKind::Lease);
-        let options = &options.across(lanes);
         let probe = |lane, timeout: Duration| {
-            let options = RequestOptions { deadline: timeout.min(options.deadline), ..for_reads(options) };
+            let options = RequestOptions { deadline: timeout.min(time_left()), ..for_reads(options) };
             async move { (lane, self.is_ready_in(queue, lane, &options).await) }
         };
-        let first = stream::once(probe(turn, HEAD_START));
+        let first = stream::once(probe(turn, HEAD_START.min(options.deadline / 4)));
         let others =
             stream::iter(self.usable_lanes(queue, turn + 1, lanes)).map(|lane| probe(lane, LANE_TIMEOUT));
         let mut probes = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));
@@ -317,9 +346,16 @@ impl QueueStore {
                 read_error = found.err();
                 continue;
             }
+            // A write that runs out of time leases jobs without a worker, so it needs as much time as all steps before.
+            let deadline = time_left();
+            if deadline <= options.deadline / 2 {
+                write_error.get_or_insert(WriteError::Unavailable.into());
+                break;
+            }
+            let options = RequestOptions { deadline, ..options.clone() };
             let left = u32::try_from(jobs_max - jobs.len()).expect("the number is limited");
             let wanted = LeaseRequest { jobs_max: left, ..*wanted };
-            match self.lease_in(queue, &wanted, lane, lanes, options).await {
+            match self.lease_in(queue, &wanted, lane, lanes, &options).await {
                 Ok(more) => {
                     bytes += more.iter().map(|(_, job)| job_bytes(&job.payload, &job.headers)).sum::<usize>();
                     jobs.extend(more);
@@ -461,9 +497,11 @@ impl QueueStore {
         if let Err(refusal) = QueueLimit::Jobs.check(jobs.len(), JOBS_MAX) {
             return (0..jobs.len()).map(|_| Err(refusal.clone().into())).collect();
         }
-        let settle = async |partition, jobs| match self.run(partition, &command(jobs), options).await? {
-            QueueResponse::Settled(outcomes) => Ok(outcomes),
-            _ => Err(UNEXPECTED),
+        let until = self.data.now() + options.deadline;
+        let settle = async |partition, jobs| {
+            let response = self.run_until(partition, &command(jobs), until, options).await?;
+            let QueueResponse::Settled(outcomes) = response else { return Err(UNEXPECTED) };
+            Ok(outcomes)
         };
         send_grouped(grouped(jobs), PARTITIONS_AT_ONCE_MAX, settle).await
     }

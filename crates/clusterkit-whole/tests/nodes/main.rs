@@ -18,6 +18,7 @@ mod queue_http;
 mod reads;
 mod slow_copies;
 mod slow_disks;
+mod slow_lanes;
 mod watches;
 
 use clusterkit::{Builder, ClusterKit, NodeId, StartError};

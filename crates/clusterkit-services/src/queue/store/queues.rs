@@ -77,7 +77,7 @@ impl QueueStore {
                 {
                     is_aligned = false;
                     let command = QueueCommand::Configure { queue: queue.clone(), change };
-                    self.run(self.lane(queue, lane)?, &command, &options.until(until, &self.data)?).await?;
+                    self.run_until(self.lane(queue, lane)?, &command, until, &options).await?;
                 }
             }
             if is_aligned {
@@ -122,7 +122,7 @@ impl QueueStore {
         for lane in some.rev() {
             for change in of_lane(lane) {
                 let command = QueueCommand::Configure { queue: queue.clone(), change };
-                self.run(self.lane(queue, lane)?, &command, &options.until(until, &self.data)?).await?;
+                self.run_until(self.lane(queue, lane)?, &command, until, &options).await?;
             }
         }
         Ok(())
@@ -276,7 +276,8 @@ impl QueueStore {
                     return Ok(());
                 }
                 // Jobs that die in the meantime aren't included.
-                let dead = self.status_in(queue, lane, &for_reads(options)).await?.counts.dead;
+                let reads = for_reads(options).until(until, &self.data)?;
+                let dead = self.status_in(queue, lane, &reads).await?.counts.dead;
                 (*done + dead).min(jobs_max.into())
             }
         };
@@ -290,10 +291,8 @@ impl QueueStore {
                 QueueAction::PurgeDead { .. } => QueueCommand::PurgeDead { queue, jobs_max },
                 QueueAction::Replay { .. } => QueueCommand::Replay { queue, jobs_max },
             };
-            let options = options.until(until, &self.data)?;
-            let QueueResponse::Done { jobs, more } = self.run(partition, &command, &options).await? else {
-                return Err(UNEXPECTED);
-            };
+            let response = self.run_until(partition, &command, until, options).await?;
+            let QueueResponse::Done { jobs, more } = response else { return Err(UNEXPECTED) };
             *done += u64::from(jobs);
             if !more {
                 break;
