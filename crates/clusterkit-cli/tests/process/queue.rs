@@ -506,10 +506,24 @@ fn a_worker_finishes_its_jobs_after_sighup() {
 
 #[test]
 fn a_second_ctrl_c_ends_a_worker_and_its_hanging_command() {
+    assert_killed_by_second_ctrl_c("echo started >&2; sleep 600");
+}
+
+#[test]
+fn a_worker_kills_a_command_that_has_created_a_process_group() {
+    // `timeout` creates a group. The commands `:` keep the shells from replacing themselves.
+    assert_killed_by_second_ctrl_c("(timeout 600 sh -c 'echo started >&2; sleep 600'; :); :");
+    // The first process of this pipeline creates the group, and ends.
+    assert_killed_by_second_ctrl_c(
+        r#"bash -c 'set -m; : | sh -c "cat; echo started >&2; exec sleep 600"; :'"#,
+    );
+}
+
+fn assert_killed_by_second_ctrl_c(script: &str) {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({}));
-    let args = ["queue", "worker", "q", "--exec", "echo started >&2; sleep 600", "--url", &plan.http];
+    let args = ["queue", "worker", "q", "--exec", script, "--url", &plan.http];
     let (mut output, writer) = std::io::pipe().expect("a pipe");
     let mut worker =
         Running::start_with(clusterkit(&args), home.path(), "worker", |command| _ = command.stdout(writer));

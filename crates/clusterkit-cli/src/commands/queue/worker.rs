@@ -1,12 +1,12 @@
 //! `clusterkit queue worker`: runs a shell command for each job.
 
-use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use clusterkit_client::{Client, Job, WorkerOptions};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::signal::unix::SignalKind;
@@ -104,13 +104,14 @@ async fn run(script: String, queue: String, job: Job, spawner: Spawner) -> Resul
             status = child.wait() => status,
             () = feeding => child.wait().await,
         };
+        // From now on, another process can get the id of the shell.
+        group.0 = None;
         tokio::time::sleep(STDERR_DRAIN_TIME).await;
         ended.cancel();
         status
     };
     let (status, tail) = tokio::join!(waiting, pass_on(errors, &ended));
     let status = status.map_err(|error| error.to_string())?;
-    group.0 = None;
     if status.success() {
         return Ok(());
     }
@@ -189,14 +190,33 @@ async fn pass_on(errors: ChildStderr, ended: &CancellationToken) -> Vec<u8> {
     }
 }
 
-/// The process group of a command. Dropping it kills all its processes.
+/// The process group of a command. Dropping it kills this group, the descendants of the command, and the groups
+/// that they have created, as `timeout` does.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // The processes may have already ended.
-            kill_process_group(group, Signal::KILL).ok();
+        // All processes are listed first, because the children of a killed process get another parent.
+        let mut processes = Vec::from_iter(self.0);
+        for index in 0..DESCENDANTS_MAX {
+            let Some(&parent) = processes.get(index) else { break };
+            processes.extend(children(parent));
+        }
+        for process in processes {
+            // The process may have created no group, or may have already ended.
+            kill_process_group(process, Signal::KILL).ok();
+            kill_process(process, Signal::KILL).ok();
         }
     }
+}
+
+/// Maximum number of processes of a command whose children are listed.
+const DESCENDANTS_MAX: usize = 4_096;
+
+/// Returns the children of a process; see `proc_tid_children(5)`. On systems other than Linux, the list is empty.
+fn children(parent: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_pid())).into_iter().flatten().flatten();
+    let ids: String =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
 }
