@@ -78,6 +78,7 @@ const (
 const (
 	leaseJobsMax      = 1024
 	reasonBytesMax    = 1024
+	jobDelayMax       = 366 * 24 * time.Hour
 	readyWaitMax      = 20 * time.Second
 	visibilityDefault = 30 * time.Second
 	workerPause       = 200 * time.Millisecond // Delay after a call has failed despite its retries.

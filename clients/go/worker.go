@@ -30,9 +30,9 @@ type WorkerOptions struct {
 }
 
 // RetryAfter wraps the error of a [Handler], so that the queue retries the job after this delay. err can be nil. The
-// retry counts as a failure of the job.
+// retry counts as a failure of the job. A delay of over 366 days counts as 366 days.
 func RetryAfter(delay time.Duration, err error) error {
-	return &retryAfterError{cmp.Or(err, errors.New("the handler asked for a retry")), delay}
+	return &retryAfterError{cmp.Or(err, errors.New("the handler asked for a retry")), min(delay, jobDelayMax)}
 }
 
 type retryAfterError struct {

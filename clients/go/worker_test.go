@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
 	"strings"
@@ -24,19 +25,20 @@ func TestWorkRefusesANilHandler(t *testing.T) {
 func TestAFailedJobIsReportedWithItsReasonAndDelay(t *testing.T) {
 	for _, test := range []struct {
 		reason  string
-		delayMs int
+		delayMs int64
 		handle  func() error
 	}{
 		{"no luck", 0, func() error { return errors.New("no luck") }},
 		{"wrapped: busy", 7000, func() error {
 			return fmt.Errorf("wrapped: %w", RetryAfter(7*time.Second, errors.New("busy")))
 		}},
+		{"asked for a retry", 366 * 24 * 3_600_000, func() error { return RetryAfter(math.MaxInt64, nil) }},
 		{"panicked: oops", 0, func() error { panic("oops") }},
 		{"nil pointer", 0, func() error { return (*os.PathError)(nil) }},
 	} {
 		var nack struct {
 			Reason  string
-			DelayMs int `json:"delay_ms"`
+			DelayMs int64 `json:"delay_ms"`
 		}
 		ctx, client := connectToFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/v1/nack" {

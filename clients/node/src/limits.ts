@@ -104,6 +104,10 @@ export const QUEUE_WAIT_MS = 20_000;
 export const LEASE_JOBS_MAX = 1_024;
 /** Maximum size of the reason that is stored with a failed job. */
 export const REASON_BYTES_MAX = 1_024;
+/** Maximum number of nested causes in that reason. */
+export const REASON_CAUSES_MAX = 4;
+/** Maximum delay of a job. */
+export const JOB_DELAY_MAX_MS = 366 * 24 * 3_600_000;
 /** Default duration of a worker's leases. */
 export const VISIBILITY_DEFAULT_MS = 30_000;
 /** Delay of a worker after a call has failed despite its retries. */

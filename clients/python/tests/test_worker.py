@@ -33,6 +33,29 @@ class WorkerTest(unittest.IsolatedAsyncioTestCase):
         queue = await fail_one_job(ck.RetryLater(7, "busy"))
         queue.nack.assert_awaited_once_with(ANY, "busy", delay=7)
 
+    async def test_a_retry_is_not_delayed_for_longer_than_the_cluster_accepts(self) -> None:
+        queue = await fail_one_job(ck.RetryLater(2**40, "busy"))
+        queue.nack.assert_awaited_once_with(ANY, "busy", delay=366 * 24 * 3600)
+
+    async def test_the_reason_of_a_retry_can_be_an_exception(self) -> None:
+        queue = await fail_one_job(ck.RetryLater(7, ValueError("busy")))
+        queue.nack.assert_awaited_once_with(ANY, "busy", delay=7)
+
+    async def test_an_exception_without_a_usable_text_fails_the_job(self) -> None:
+        class BrokenError(Exception):
+            def __str__(self) -> str:
+                raise AttributeError
+
+        with self.assertLogs("clusterkit"):
+            queue = await fail_one_job(BrokenError())
+        queue.nack.assert_awaited_once_with(ANY, "BrokenError", delay=None)
+
+    async def test_the_reason_of_an_exception_group_is_its_first_exception(self) -> None:
+        inner = ExceptionGroup("inner", [ValueError("first"), ValueError("second")])
+        with self.assertLogs("clusterkit"):
+            queue = await fail_one_job(ExceptionGroup("outer", [inner]))
+        queue.nack.assert_awaited_once_with(ANY, "first", delay=None)
+
     async def test_a_base_exception_fails_the_job(self) -> None:
         with self.assertLogs("clusterkit"):
             queue = await fail_one_job(BaseException("odd"))

@@ -2,7 +2,14 @@ import { inspect, types } from "node:util";
 import { sleep, withAbort } from "../abort.js";
 import { checkedCount, checkedMs } from "../arguments.js";
 import { ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError } from "../errors.js";
-import { LEASE_JOBS_MAX, TIMER_MAX_MS, VISIBILITY_DEFAULT_MS, WORKER_PAUSE_MS } from "../limits.js";
+import {
+  JOB_DELAY_MAX_MS,
+  LEASE_JOBS_MAX,
+  REASON_CAUSES_MAX,
+  TIMER_MAX_MS,
+  VISIBILITY_DEFAULT_MS,
+  WORKER_PAUSE_MS,
+} from "../limits.js";
 import type { ServiceOptions } from "../options.js";
 import { WaitQueue } from "../wait-queue.js";
 import type { Job } from "./job.js";
@@ -30,12 +37,12 @@ export interface WorkerOptions extends ServiceOptions {
 /** Throw this in a handler to choose when the job is retried. It counts as a failure of the job. */
 export class RetryJobError extends Error {
   override readonly name = "RetryJobError";
-  /** Delay of the retry. */
+  /** Delay of the retry. A delay of over 366 days counts as 366 days. */
   readonly delayMs: number;
 
   constructor(message: string, options: { delayMs: number; cause?: unknown }) {
     super(message, options);
-    this.delayMs = checkedMs("delayMs", options.delayMs);
+    this.delayMs = Math.min(checkedMs("delayMs", options.delayMs), JOB_DELAY_MAX_MS);
   }
 }
 
@@ -135,8 +142,7 @@ export class Worker implements AsyncDisposable {
       }
     } catch (error) {
       if (!lease.signal.aborted) this.#onError?.(error, job);
-      const reason = error instanceof Error ? error.message : typeof error === "string" ? error : inspect(error);
-      failure = { reason, delayMs: error instanceof RetryJobError ? error.delayMs : undefined };
+      failure = { reason: reasonOf(error), delayMs: error instanceof RetryJobError ? error.delayMs : undefined };
     }
     handled.abort();
     await holding;
@@ -179,6 +185,21 @@ export class Worker implements AsyncDisposable {
       }
     } while (performance.now() < until);
   }
+}
+
+/** Returns the reason that is stored with a failed job. It includes causes, as `fetch` says only "fetch failed". */
+function reasonOf(error: unknown, causesLeft = REASON_CAUSES_MAX): string {
+  if (!(error instanceof Error)) return textOf(error);
+  const message = textOf(error.message ?? "");
+  const inner: unknown = error instanceof AggregateError ? error.errors[0] : error.cause;
+  // A cause of another type, such as a request, may contain secrets.
+  const cause = inner instanceof Error && causesLeft > 0 ? reasonOf(inner, causesLeft - 1) : "";
+  if (message.includes(cause)) return message || textOf(error.name);
+  return message === "" ? cause : `${message}: ${cause}`;
+}
+
+function textOf(value: unknown): string {
+  return typeof value === "string" ? value : inspect(value);
 }
 
 function isRetryable(error: unknown): boolean {

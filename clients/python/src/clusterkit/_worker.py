@@ -11,19 +11,22 @@ from typing import Any
 from ._job import Job
 from ._wire import Duration, seconds
 from .errors import ClosedError, ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError
-from .limits import JOBS_MAX, WORKER_PAUSE
+from .limits import JOB_DELAY_MAX, JOBS_MAX, WORKER_PAUSE
 lazy from ._queue import AsyncQueue  # `_queue` imports this module
 
 _log = logging.getLogger("clusterkit")
 
 
 class RetryLater(Exception):
-    """Raised by a handler to have its job retried after `delay`. Counts as a failure of the job, but isn't logged."""
+    """Raised by a handler to have its job retried after `delay`. Counts as a failure of the job, but isn't logged.
 
-    def __init__(self, delay: Duration, reason: str = "the handler asked for a retry") -> None:
+    A delay of over 366 days counts as 366 days.
+    """
+
+    def __init__(self, delay: Duration, reason: str | BaseException = "the handler asked for a retry") -> None:
         super().__init__(delay, reason)
-        self.delay = seconds(delay)
-        self.reason = reason
+        self.delay = min(seconds(delay), JOB_DELAY_MAX)
+        self.reason = _describe(reason)
 
 
 class InvalidHandlerError(InvalidArgumentError):
@@ -157,7 +160,7 @@ class AsyncWorker:
             raise
         except BaseException as error:
             _log.exception("job %s of queue %s failed", job.id, self._queue.name)
-            return str(error) or type(error).__name__, None
+            return _describe(error), None
         return None
 
     async def _hold(self, job: Job, until: float) -> None:
@@ -224,6 +227,19 @@ def check_finished(result: object, coroutine_message: str) -> None:
     if isinstance(result, Coroutine):
         result.close()
         raise InvalidHandlerError(coroutine_message)
+
+
+def _describe(failure: object) -> str:
+    """Returns the reason that is stored with a failed job. Doesn't raise, so that the failure is always reported."""
+    # The text of a group, as of a `TaskGroup`, only counts its exceptions.
+    while isinstance(failure, BaseExceptionGroup):
+        failure = failure.exceptions[0]
+    if isinstance(failure, str):
+        return failure
+    with suppress(Exception):
+        if text := str(failure):
+            return text
+    return type(failure).__name__
 
 
 async def _ended(tasks: Collection[asyncio.Task[Any]]) -> None:

@@ -15,6 +15,7 @@ NAMESPACE_BYTES_MAX: Final = 64
 QUEUE_BYTES_MAX: Final = 128
 REASON_BYTES_MAX: Final = 1024  # of the reason why a job failed
 JOBS_MAX: Final = 1024  # in one request
+JOB_DELAY_MAX: Final = 366 * 24 * 3600.0
 PAGE_ENTRIES_MAX: Final = 1000
 
 # Many keys
