@@ -144,6 +144,14 @@ describe("three nodes", () => {
     assert.deepEqual({ ready, dlq }, { ready: 3, dlq: 0 });
   });
 
+  test("a text that begins with base64: isn't shown like a binary payload", async () => {
+    await cluster.run("queue enqueue texts base64:/wA=");
+    await pressByKeyboard(page, link("Queues"));
+    await pressByKeyboard(page, link("texts"));
+    await shows("base64:YmFzZTY0Oi93QT0=");
+    await cluster.run("queue delete texts --yes");
+  });
+
   test("a partition is found by its key, shows its lag, and is moved by keyboard", async () => {
     const { partition, leader } = JSON.parse(await cluster.run("partition who user:1 --json"));
     await pressByKeyboard(page, link("Partitions"));

@@ -2,7 +2,7 @@ import { useRef, useState } from "preact/hooks";
 import { query, request, requestData } from "../api";
 import { Badge, Card, Command, DialogButton, Failure, Field, Form, Table, useDraft, useLoad } from "../components";
 import { go, link, type PageProps } from "../route";
-import { clock, command, counted, fromBase64, number } from "../text";
+import { BASE64, clock, command, counted, fromBase64, number } from "../text";
 import type { Page } from "../types";
 
 const JOBS_SHOWN = 20;
@@ -128,8 +128,13 @@ function OneQueue({ ns, queue, onChange }: { ns: string; queue: Queue; onChange:
   );
 }
 
+function bytesText(base64: string): string {
+  const text = fromBase64(base64);
+  return text === null || text.startsWith(BASE64) ? BASE64 + base64 : text;
+}
+
 function payloadText({ payload, payload_base64: base64 }: Job): string {
-  const text = typeof base64 === "string" ? (fromBase64(base64) ?? `base64:${base64}`) : JSON.stringify(payload ?? null);
+  const text = typeof base64 === "string" ? bytesText(base64) : JSON.stringify(payload ?? null);
   return text.length > PAYLOAD_CHARACTERS_MAX ? `${text.slice(0, PAYLOAD_CHARACTERS_MAX)}…` : text;
 }
 
