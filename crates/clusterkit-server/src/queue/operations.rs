@@ -173,7 +173,7 @@ async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Cal
         } else if is_refusal {
             error.partial("some settings or lanes may already have changed")
         } else {
-            error.partial("some settings or lanes may already have changed; send the same request again")
+            error.partial("some settings or lanes may already have changed; send the same request again, with a longer `timeout` for many lanes")
         });
     }
     Ok(())

@@ -24,6 +24,8 @@ pub(super) const GARBAGE_QUEUES_MAX: usize = 256;
 pub(super) const GARBAGE_ROWS_MAX: usize = 2_048;
 /// Time to wait for the preferred lane before all lanes are asked for jobs.
 pub(super) const HEAD_START: Duration = Duration::from_millis(50);
+/// With a short deadline, the head start is only this fraction of it, which leaves time for the other reads and a write.
+pub(super) const HEAD_STARTS_PER_DEADLINE: u32 = 10;
 /// Timeout for asking a lane whether it has jobs. A lane may have no leader at the moment and must not delay
 /// the others.
 pub(super) const LANE_TIMEOUT: Duration = Duration::from_millis(500);

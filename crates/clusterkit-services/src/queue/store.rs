@@ -15,7 +15,8 @@ use futures_util::stream::{self, StreamExt};
 
 use super::lanes::{Lanes, RoundRobinKind, spread};
 use super::limits::{
-    HEAD_START, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, RETURNED_BYTES_MAX, TICK_EVERY,
+    HEAD_START, HEAD_STARTS_PER_DEADLINE, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, RETURNED_BYTES_MAX,
+    TICK_EVERY,
 };
 use crate::maintenance::MaintenanceTask;
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED, grouped, send_grouped};
@@ -238,7 +239,8 @@ impl QueueStore {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
                 // Enqueues to several lanes neither need their session nor renew it.
                 Err(expired @ ServiceError::Write(WriteError::SessionExpired)) => {
-                    let known = self.lane_count(queue, &for_reads(options).until(until, &self.data)?).await;
+                    let Ok(reads) = for_reads(options).until(until, &self.data) else { return Err(expired) };
+                    let known = self.lane_count(queue, &reads).await;
                     lanes = known.ok().filter(|lanes| *lanes > 1).ok_or(expired)?;
                 }
                 response => return enqueued(partition, response?),
@@ -288,7 +290,7 @@ impl QueueStore {
     /// there is a job, it doesn't wait for further lanes. A lane that doesn't respond or isn't
     /// [writable](Data::is_writable) is skipped, so an empty list doesn't prove that the queue is empty. If another lane
     /// refuses the lease and no job is found, the request fails. All lanes share the deadline, so the request also fails if
-    /// the first lane with jobs doesn't commit in time.
+    /// it finds its first job in the second half of that time, or if the first lane with jobs doesn't commit in time.
     ///
     /// # Errors
     ///
@@ -330,7 +332,7 @@ impl QueueStore {
             let options = RequestOptions { deadline: timeout.min(time_left()), ..for_reads(options) };
             async move { (lane, self.is_ready_in(queue, lane, &options).await) }
         };
-        let first = stream::once(probe(turn, HEAD_START.min(options.deadline / 4)));
+        let first = stream::once(probe(turn, HEAD_START.min(options.deadline / HEAD_STARTS_PER_DEADLINE)));
         let others =
             stream::iter(self.usable_lanes(queue, turn + 1, lanes)).map(|lane| probe(lane, LANE_TIMEOUT));
         let mut probes = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));

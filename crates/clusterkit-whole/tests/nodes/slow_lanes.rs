@@ -130,6 +130,22 @@ fn a_lease_with_a_short_timeout_skips_a_silent_lane() {
 }
 
 #[test]
+fn a_lease_with_a_short_timeout_succeeds_if_all_lanes_are_remote() {
+    let (mut cluster, jobs) = with_jobs(3);
+    let (asked, _) = first_leader_and_other_node(&cluster);
+    // The node learns the number of lanes, and uses up the turn of its own lane.
+    cluster.run_on(asked, move |node| async move {
+        status(node.clone()).await;
+        let request = LeaseRequest { jobs_max: 1, visibility: Some(Duration::from_millis(1)) };
+        node.queue.lease(&name(), &request, &RequestOptions::default()).await.unwrap();
+    });
+    cluster.run_for(STALL);
+    (1..=NODES).for_each(|node| cluster.delay(asked, node, Duration::from_millis(30)));
+    let leased = cluster.run_on(asked, |node| lease_within(node, Duration::from_millis(100)));
+    assert_matches!(leased, Some(Ok(count)) if (1..=jobs.len()).contains(&count));
+}
+
+#[test]
 fn the_lanes_of_an_enqueue_share_its_timeout() {
     let (mut cluster, _) = with_jobs(40);
     set_sync_times(&mut cluster, STALL);

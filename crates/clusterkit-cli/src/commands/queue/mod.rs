@@ -48,9 +48,12 @@ pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::Queue>
         }
         cli::Queue::Set { queue, lanes, max_retries, visibility } => {
             let visibility_ms = visibility.map(millis);
-            let settings = QueueSettings { paused: None, max_retries, visibility_ms, lanes };
-            change(to, Method::PUT, &path(&queue, ""), body(&settings), format!("{queue} is configured"))
-                .await
+            let settings = body(&QueueSettings { paused: None, max_retries, visibility_ms, lanes });
+            // Each setting is a write to each lane.
+            let path = path(&queue, "");
+            let done =
+                Target::new(to)?.long_request(Method::PUT, &path, settings, "changing settings").await?;
+            print(to.remote.output(), &done, |_: &QueueSuccess| format!("{queue} is configured"))
         }
         cli::Queue::Enqueue(options) => enqueue(options, to).await,
         cli::Queue::Lease(options) => lease(options, to).await,
